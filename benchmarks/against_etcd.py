@@ -9,8 +9,6 @@ with 1 if a request failed. The first run gets etcd and its load generator from 
     .venv/bin/python benchmarks/against_etcd.py --checkout ../before     # another version of Oarlock, too
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

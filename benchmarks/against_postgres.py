@@ -10,8 +10,6 @@ function on the same models of SQLAlchemy. The floor does the I/O of a lone call
     .venv/bin/python benchmarks/against_postgres.py --no-peers --no-orm --checkout ../before
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from collections.abc import Callable

@@ -10,8 +10,6 @@ compare like with like, both versions then run a class in an `oarlock.sync.Repli
     .venv/bin/python benchmarks/against_redis.py --checkout ../before     # another version of Oarlock, too
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

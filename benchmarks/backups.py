@@ -3,8 +3,6 @@
 Usage: python benchmarks/backups.py [--keys 1000000] [--rounds 4]
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

@@ -9,8 +9,6 @@ is measured without counting.
     .venv/bin/python benchmarks/call_counts.py --operations 0 --list put    # the calls by function
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -8,8 +8,6 @@ the packages of `celery[redis]`.
     .venv/bin/python benchmarks/celery_against_redis.py rate --queues 50
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@ The times include the start of Python, and the bytecode is cached.
     .venv/bin/python benchmarks/client_start.py [--rounds 9] [--python /other/venv/bin/python]
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket

@@ -8,8 +8,6 @@ The exit code is 1 if there is a cliff, and 2 if the measurement fails. `harness
 cliff, and `harness/sized_calls.py` has the calls.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

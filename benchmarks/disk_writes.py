@@ -10,8 +10,6 @@ substitute: it counts a whole folio of the page cache for each write, of which o
 A row covers the time from one snapshot of a member to its next, which is about half an hour.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

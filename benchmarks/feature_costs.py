@@ -10,8 +10,6 @@ command, and a query for the new result.
     .venv/bin/python benchmarks/feature_costs.py --states objects --interfaces shared --features queue watch
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 

@@ -5,8 +5,6 @@ bytes to their disks in a thread, and the call returns when the leader knows tha
 a read, the members exchange one message. There is no TLS, no encoding, no checksum and no state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import queue

@@ -7,8 +7,6 @@ with 1,000 keys. With 5,000,000 keys, this takes some 25 minutes, on a machine w
     .venv/bin/python benchmarks/growth.py --keys 100000 1000000 5000000 --plots .
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

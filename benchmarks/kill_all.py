@@ -7,8 +7,6 @@ three processes under load, which are killed with SIGKILL and then restarted::
     .venv/bin/python benchmarks/kill_all.py --rounds 5
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

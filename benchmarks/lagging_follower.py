@@ -22,8 +22,6 @@ standard error.
     .venv/bin/python benchmarks/lagging_follower.py --checkout ../before    # another version of Oarlock
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

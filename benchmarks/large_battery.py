@@ -5,8 +5,6 @@ It needs about four times the size of the state in memory, and twice as much on 
     .venv/bin/python benchmarks/large_battery.py [--keys 1000000] [--bytes 1000] [--seconds 300]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

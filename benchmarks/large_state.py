@@ -14,8 +14,6 @@ and its children (see `memory_of`) over its running memory,
 for the member with the highest ratio.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

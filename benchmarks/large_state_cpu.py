@@ -6,8 +6,6 @@ little. It measures the Oarlock that is installed for its interpreter, also an e
     .venv/bin/python benchmarks/large_state_cpu.py [--records 1000000] [--kinds dataclass pydantic]
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import gc

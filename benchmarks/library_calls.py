@@ -12,8 +12,6 @@ packages.
     .venv/bin/python benchmarks/library_calls.py --callers 1 --roles leader follower --checkout ../before
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import importlib.util

@@ -6,8 +6,6 @@ turns, and the fastest of each kind counts. The CPU time includes the stop, whic
     .venv/bin/python benchmarks/log_shipping.py
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -5,8 +5,6 @@ It fails if a term ends, or if a call takes 250 ms::
     .venv/bin/python benchmarks/mass_expiry.py [--keys 1000000]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

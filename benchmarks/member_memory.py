@@ -13,8 +13,6 @@ The longest step of the follower's event loop is only meaningful on a quiet mach
 Usage: python benchmarks/member_memory.py [--limit-mib N] [--value-size N]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -8,8 +8,6 @@ later than twice the import plus two seconds.
     .venv/bin/python benchmarks/member_start.py [--rounds 5] [--commands 100] [--models 50]
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket

@@ -5,8 +5,6 @@ It fails if a call costs over 1.5 times as much as at a tenth of the size, or if
     .venv/bin/python benchmarks/named_structures.py [--names 10000] [--items 1000000]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

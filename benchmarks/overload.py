@@ -8,8 +8,6 @@ half of the run, when the backlog no longer grows. The exit status is 1 if less 
 answered in time, there is an election, a lock is lost, or a member's memory grows by 20 MiB in that half.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -8,8 +8,6 @@ workers contend for one lock, or each adds an item to one queue, takes an item a
 queue is `LockingQueue`, which like ours does not lose the item of a worker that dies.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import subprocess

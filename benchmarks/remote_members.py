@@ -1,7 +1,5 @@
 """Three members in their own processes, which accept remote clients, for the benchmarks `remote_*.py`."""
 
-from __future__ import annotations
-
 import collections
 import json
 import subprocess

@@ -6,8 +6,6 @@ Each client has its own connection, to one of three members. They all wait for t
 the same queue, or each for its own key. All settings are the defaults.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -6,8 +6,6 @@ measured from the first start to the first acknowledged write. The two programs 
     .venv/bin/python benchmarks/restart.py --keys 1000000
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -8,8 +8,6 @@ them is also compared with itself in that checkout. The CPU time is that of the 
     .venv/bin/python benchmarks/settings_cost.py --settings shared+blocking --checkout ../before
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 

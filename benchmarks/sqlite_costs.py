@@ -8,8 +8,6 @@ this one, each with the Oarlock that it has installed.
     .venv/bin/python benchmarks/sqlite_costs.py --inserts 19000 --against ../earlier-checkout/.venv/bin/python
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

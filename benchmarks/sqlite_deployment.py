@@ -7,8 +7,6 @@ with `build=`, one member at a time. Then, so is an upgrade that updates every r
 1 kB, and the directory needs fifteen times the size of the database.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

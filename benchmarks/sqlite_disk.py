@@ -7,8 +7,6 @@ that have no name count, too, which needs Linux. The archive has no budget, so i
 The directory needs thirty times the size of the database.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

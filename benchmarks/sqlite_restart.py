@@ -6,8 +6,6 @@ The member restarts after a write, and then without one. A start ends with the a
 directory needs six times the size of the database. This needs Linux, and also runs on Oarlock 0.8.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import tempfile

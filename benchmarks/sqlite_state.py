@@ -8,8 +8,6 @@ under writes, and all three build an index. Each member is a process. The direct
 with 1 kB for each row.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -5,8 +5,6 @@ It needs Chromium and an idle machine. The exit code is 1 if a limit is exceeded
     .venv/bin/python benchmarks/time_limits.py
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

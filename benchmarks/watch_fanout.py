@@ -7,8 +7,6 @@ keys.
 Usage: python benchmarks/watch_fanout.py [--etcd PATH] [--watches N] [--puts N]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -9,8 +9,6 @@ with `build=` and `shared=True`, each with its own gunicorn, and the requests go
     .venv/bin/python benchmarks/web_app.py --peers file --python ../other/.venv/bin/python
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -9,8 +9,6 @@ If the leader fails, its successor continues with the next job that is due. No j
 machines are down.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from datetime import UTC, datetime, timedelta

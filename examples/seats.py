@@ -20,8 +20,6 @@ Kill a member with `kill -9` and continue with another one. The killed member ca
 While two of the three are down, every response is ``unavailable …``.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -7,8 +7,6 @@ A command is a transaction: a JSON list of statements with their parameters. Run
     python examples/storage_engine.py
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -4,8 +4,6 @@ Oarlock provides the `storm` fixture. Each seed simulates a cluster that replica
 crash, lose power and lose their connections. See docs/guide/library/test-your-state-machine.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -6,8 +6,6 @@ namespace of its own, without telemetry. The first run takes some minutes to ins
     .venv/bin/python scripts/airflow_trial.py
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

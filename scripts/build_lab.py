@@ -4,8 +4,6 @@ The lessons are recorded now, so they need no Python in the browser. Free play r
 Pyodide. Pyodide is downloaded with `npm` and msgspec's wheel with `pip`; both are cached in build/lab/.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import html

@@ -7,8 +7,6 @@ adapts the links, adds generated pages, and runs Zensical. A warning fails the b
 configuration.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -8,8 +8,6 @@ unless `EXCEPTIONS` has the reason.
     .venv/bin/python scripts/celery_suites.py --system oarlock --suite canvas -k chord
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

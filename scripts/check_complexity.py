@@ -5,8 +5,6 @@
     .venv/bin/python scripts/check_complexity.py src/oarlock/machine src/oarlock/library src/oarlock/ready
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Iterator

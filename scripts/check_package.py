@@ -9,8 +9,6 @@ With `--full`, both also run the tests of `make test` that a dependency can affe
 `benchmarks/cliffs.py`. It leaves out the tests if its versions are those on which `make test` runs anyway.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import shutil

@@ -7,8 +7,6 @@ static server under a sub-path. The check fails on a request to another host, a 
 error, a diagram that is not drawn, a page that is wider than a phone, or a violation that axe reports.
 """
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import shutil

@@ -3,8 +3,6 @@
 Usage: make demo, or python scripts/demo.py
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -5,8 +5,6 @@ Run this script after changing `oarlock.server.flag_table` or `oarlock.server.un
     .venv/bin/python scripts/generate_configuration.py
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from oarlock.server.flag_table import CONFIG_FILE, SUPPORTED, Option

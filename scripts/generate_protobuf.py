@@ -8,8 +8,6 @@ committed, so users need neither. They register their descriptors in Oarlock's o
 process-wide one; src/oarlock/rpc/etcd_pb/pool.py explains why.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

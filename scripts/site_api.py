@@ -1,7 +1,5 @@
 """Generate the site's API reference from the docstrings of the modules in docs/reference/public-api.md."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Fixtures and settings that several test packages share."""
 
-from __future__ import annotations
-
 import gc
 import importlib.util
 import math

@@ -1,7 +1,5 @@
 """Copy the files of a running member, as SIGKILL would leave them."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

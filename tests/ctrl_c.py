@@ -1,7 +1,5 @@
 """Presses Ctrl-C for one process, on any system."""
 
-from __future__ import annotations
-
 import ctypes
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A small DNS server on this machine, which look-ups in the test's process use instead of the system's."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Paces background clients, which would otherwise use all the CPU time that a test spends waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

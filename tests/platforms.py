@@ -1,7 +1,5 @@
 """Markers for the tests that only some operating systems can run."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

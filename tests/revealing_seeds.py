@@ -4,8 +4,6 @@ Any change of the code can shift the schedules of the simulator, and a search th
 The test still passes then. `--rewrite` stores the seed that it has found, which makes it quick again.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from pathlib import Path

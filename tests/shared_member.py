@@ -1,7 +1,5 @@
 """Finds the process of a member that several processes share, so that a test can end it."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lets a test observe the calls of `time.sleep` that it makes itself."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Keeps a busy machine from being diagnosed as a slow disk."""
 
-from __future__ import annotations
-
 from oarlock.client import Client
 from oarlock.server.processes import ProcessCluster
 from tests.integration.traffic import status_of

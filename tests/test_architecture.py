@@ -4,8 +4,6 @@ A package may import those in its row of the table, and whatever these may impor
 no clock, randomness, files or sockets of their own.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

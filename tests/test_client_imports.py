@@ -1,7 +1,5 @@
 """A client imports only the client, and all of it before its first request."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

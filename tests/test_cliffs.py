@@ -1,7 +1,5 @@
 """What `benchmarks/cliffs.py` counts as a cliff."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

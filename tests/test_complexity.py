@@ -1,7 +1,5 @@
 """The limit on cyclomatic complexity that `make lint` enforces."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The checksums are those of CRC-32C, whatever the size of the data."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

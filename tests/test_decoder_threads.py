@@ -1,7 +1,5 @@
 """Several threads may use a type for the first time at once, without a crash of the process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

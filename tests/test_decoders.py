@@ -1,7 +1,5 @@
 """For arbitrary bytes, each parser returns a value or raises its documented exception."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

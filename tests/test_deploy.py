@@ -1,7 +1,5 @@
 """The files in `deploy` start members with settings that exist and fit together."""
 
-from __future__ import annotations
-
 import configparser
 import json
 import os

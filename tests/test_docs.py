@@ -1,7 +1,5 @@
 """The documentation is correct: its links, commands and programs work."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

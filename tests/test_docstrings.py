@@ -1,7 +1,5 @@
 """A docstring begins with a summary line (PEP 257), and that of a large package is a complete map."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every error has a documented code, which survives the wire and a retry."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """No code recognizes one of our errors by its text, which may be reworded."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

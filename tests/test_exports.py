@@ -1,7 +1,5 @@
 """All public names exist, and `oarlock` exports the ones that most programs need."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect
@@ -112,3 +110,14 @@ def test_an_adapter_imports_only_the_public_api(adapter: str) -> None:
             if module.startswith("oarlock.") and not module.startswith(f"oarlock.{adapter}"):
                 assert module in (*public, "oarlock._exports", "oarlock.host.redaction"), path
                 assert not [each.name for each in node.names if each.name.startswith("_")], path
+
+
+@pytest.mark.parametrize("name", ["oarlock", "oarlock.sync"])
+def test_the_annotations_of_public_names_can_be_evaluated(name: str) -> None:
+    """Frameworks call `inspect.signature`, which fails on a name that only type checkers import."""
+    package = importlib.import_module(name)
+    for item in (getattr(package, each) for each in package.__all__):
+        methods = inspect.getmembers_static(item, inspect.isfunction) if inspect.isclass(item) else []
+        public = [method for key, method in methods if key == "__init__" or not key.startswith("_")]
+        for each in filter(callable, (item, *public)):
+            assert isinstance(inspect.get_annotations(each), dict)

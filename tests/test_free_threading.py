@@ -3,8 +3,6 @@
 There, only the thread that has created an object frees it, and a thread inherits the context of its starter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

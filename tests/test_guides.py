@@ -1,7 +1,5 @@
 """The programs in the migration and web server guides work as shown."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

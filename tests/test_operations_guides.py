@@ -1,7 +1,5 @@
 """The programs in the guides to monitoring, to Celery and to the etcd server's client work as shown."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

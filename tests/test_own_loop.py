@@ -1,7 +1,5 @@
 """A replica can only be used in the process and on the event loop in which it was started."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Classes whose attributes are slots."""
 
-from __future__ import annotations
-
 import copy
 import weakref
 

@@ -1,7 +1,5 @@
 """`submit` and `query` have the types of the methods, so that type checkers find wrong arguments."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import json

@@ -1,7 +1,5 @@
 """Addresses at which nothing listens. No other test and no other program of this machine is contacted."""
 
-from __future__ import annotations
-
 from oarlock.server.processes import HOST, PortReservation
 
 _ports = PortReservation()

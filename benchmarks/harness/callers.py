@@ -4,8 +4,6 @@ Each caller makes at least one call. A garbage collection or a busy machine can 
 than a whole slice, and a slice without calls would have no rate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

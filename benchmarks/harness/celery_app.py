@@ -1,7 +1,5 @@
 """The app of `celery_against_redis.py`, and its producer. `SETTINGS` selects the system."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -3,8 +3,6 @@
 Its arguments are groups of calls. It prints one line of JSON for each kind.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

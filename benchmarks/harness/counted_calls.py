@@ -3,8 +3,6 @@
 The member is `oarlock replica serve`, with one more thread, which takes the client's orders from a pipe.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import json
 import operator

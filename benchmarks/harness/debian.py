@@ -4,8 +4,6 @@ apt runs with its own sources, lists and status file, so it needs no privileges 
 It uses the mirror from the system's sources, and checks signatures with Debian's keyring.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

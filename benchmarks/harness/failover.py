@@ -1,7 +1,5 @@
 """Measures how long writes pause when the leader is killed or shut down."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import statistics

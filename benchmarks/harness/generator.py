@@ -1,7 +1,5 @@
 """Sends loads with etcd's own load generator, and verifies that every request succeeded."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ A median ignores whatever happens in fewer than half of the slices, such as a fu
 load with many records needs longer slices. The absolute figures are those of all slices together.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

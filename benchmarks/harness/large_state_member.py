@@ -3,8 +3,6 @@
 It reads one order a line, as JSON, and answers each with one line. It also runs on earlier releases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import gc

@@ -4,8 +4,6 @@ etcd's load generator cannot paginate, so these loads use Oarlock's gRPC client.
 time, and time it without decoding the response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

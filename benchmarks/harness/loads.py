@@ -1,7 +1,5 @@
 """Defines the loads of the comparison with etcd, and the table rows that show their results."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import NamedTuple

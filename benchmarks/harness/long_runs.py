@@ -1,7 +1,5 @@
 """Prolongs a load on Oarlock until its rate includes the cost of a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 

@@ -5,8 +5,6 @@ it prints ``leader: true`` or ``leader: false``. For each input line ``CALLERS S
 and prints the number of completed calls and the elapsed seconds. It exits if it finds a wrong result.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """Reads the CPU time and memory of other processes on Linux."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

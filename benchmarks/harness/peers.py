@@ -3,8 +3,6 @@
 They come from Debian's archive, and are cached in `CACHE`. Delete that directory to get newer versions.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib.util
 import os

@@ -1,7 +1,5 @@
 """Starts PostgreSQL with two standbys, one of which has to fsync each commit."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Finds, measures, suspends and kills the processes of a cluster on Linux, including shared members."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -3,8 +3,6 @@
 A target that is not a client's file has members with a class, and gets the equivalent calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing

@@ -1,7 +1,5 @@
 """Formats results as Markdown, and describes the machine that produced them."""
 
-from __future__ import annotations
-
 import math
 import os
 import platform

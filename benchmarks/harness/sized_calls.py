@@ -3,8 +3,6 @@
 This also runs on the previous release, so it only uses the public API of that release.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

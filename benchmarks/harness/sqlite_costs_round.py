@@ -1,7 +1,5 @@
 """One round of `sqlite_costs.py`, which prints its results as JSON. It runs on each release since 0.7."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Starts three-member clusters of Oarlock or etcd, with or without TLS and access control."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

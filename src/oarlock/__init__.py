@@ -15,8 +15,6 @@ The subpackages form five groups, with the command line, `cli`, on top:
 PYTEST_DONT_REWRITE: without this word, pytest warns if this module was imported before pytest started.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily

@@ -10,8 +10,6 @@ Oarlock's own modules use ``from package import name``, which loads the name tog
 module. So no import is postponed to a moment when it could block an event loop, or fail at exit.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 

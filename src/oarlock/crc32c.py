@@ -1,7 +1,5 @@
 """CRC-32C, the checksum of all our files and frames."""
 
-from __future__ import annotations
-
 from fastcrc import crc32
 
 _PIECE_BYTES = 15 * 1024

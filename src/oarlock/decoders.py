@@ -5,8 +5,6 @@ type while msgspec is still preparing it. Multithreaded code must therefore crea
 module.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

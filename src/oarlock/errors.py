@@ -50,8 +50,6 @@ Exceptions expose their details as attributes, so that no program has to parse e
 `code`, and `outcome_unknown` of a `RequestError` says whether the command may still be applied.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from pathlib import Path

@@ -4,8 +4,6 @@ CPython stores at most 29 attributes inside an object. Beyond that, it needs a d
 access and each method call, which is noticeable in the objects that every command passes through.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

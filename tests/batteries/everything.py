@@ -1,7 +1,5 @@
 """A state machine with every battery, each command of which calls one command of one battery."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Takes a battery through an encoded snapshot."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from oarlock.machine.adapter import MachineAdapter

@@ -1,7 +1,5 @@
 """`Dict`, `Set`, `List` and `Counter`: their commands and queries, limits and operators."""
 
-from __future__ import annotations
-
 import pytest
 
 import oarlock

@@ -1,7 +1,5 @@
 """TTLs, delays, dead letters and the built-in locks, and their compatibility with existing classes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random

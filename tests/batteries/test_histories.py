@@ -1,7 +1,5 @@
 """Three members answer concurrent clients linearizably while the leadership moves and a member stops."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing

@@ -1,7 +1,5 @@
 """Batteries are encoded in slices, while commands continue to change them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """`Locks`: one holder at a time, growing tokens, and time limits for holders and waiters."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.batteries import Full, Locks

@@ -1,7 +1,5 @@
 """`Parts`, type arguments, and values that are kept exactly."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone

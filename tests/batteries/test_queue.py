@@ -1,7 +1,5 @@
 """`Queue` and `PriorityQueue`: no item is lost, and each has one worker at a time."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.batteries import Full, PriorityQueue, Queue, Task

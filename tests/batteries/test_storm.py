@@ -1,7 +1,5 @@
 """All batteries in the storm: faults, snapshots, other processes, and linearizable answers."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`Shop`: the app in the test's process, and its workers in real ones."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """Results and chords, with the calls that a worker would make in the test's own process."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Our scheduler sends what Celery's own sends, also across takeovers."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

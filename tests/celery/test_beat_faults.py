@@ -1,7 +1,5 @@
 """The scheduler keeps its schedule without a broker or room, after a restore, and with wrong clocks."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterator

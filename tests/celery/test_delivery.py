@@ -1,7 +1,5 @@
 """Every accepted task reaches a worker, and none has to wait for tasks that cannot run."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

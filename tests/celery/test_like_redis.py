@@ -1,7 +1,5 @@
 """Settings and spellings act alike on Redis and on Oarlock, unless the manual lists the difference."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator

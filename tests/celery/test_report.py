@@ -1,7 +1,5 @@
 """Celery's commands hide a client's file in the settings, whichever broker the app has."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tomllib

@@ -1,7 +1,5 @@
 """Results are read as from Redis, and what Celery adds to them cannot make a task fail."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import celery.exceptions

@@ -1,7 +1,5 @@
 """A setting works as it does on Redis, or draws one warning, and none reveals a token."""
 
-from __future__ import annotations
-
 import base64
 import math
 from contextlib import closing

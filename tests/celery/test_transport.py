@@ -1,7 +1,5 @@
 """The transport, as a program uses it through kombu."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """Once Oarlock is installed, kombu knows `oarlock://`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from typing import Any

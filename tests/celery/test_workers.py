@@ -1,7 +1,5 @@
 """Celery's features work with real workers of each pool."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Fixtures that run a member as a real process, and commands against it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 

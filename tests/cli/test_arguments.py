@@ -1,7 +1,5 @@
 """A command executes its arguments or refuses them in one line, whatever they are."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -1,7 +1,5 @@
 """The command tree: quick help, and one-line errors."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

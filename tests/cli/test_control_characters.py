@@ -1,7 +1,5 @@
 """Names, keys and values from a cluster cannot control a terminal, or forge a row."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A command that gets no answer at its default address names the command for the other kind of member."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

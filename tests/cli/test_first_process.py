@@ -1,7 +1,5 @@
 """The command as PID 1, to which the kernel only delivers signals that have a handler."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Options are parsed as in etcdctl, and wrong ones give its exit codes."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`--help` is a map: every command has its place, and a description that fits one line of a terminal."""
 
-from __future__ import annotations
-
 import click
 import pytest
 

@@ -1,7 +1,5 @@
 """Odd files and input get the right result, or one line that names the cause."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

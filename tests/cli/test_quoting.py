@@ -1,7 +1,5 @@
 """Quoted byte strings and words, in Go's and etcdctl's syntax."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.cli.quoting import in_hex, quoted, unquoted, words

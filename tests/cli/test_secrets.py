@@ -1,7 +1,5 @@
 """A token that is given in the wrong place is not repeated, by the command line or by the library."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 from pathlib import Path

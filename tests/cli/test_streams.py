@@ -1,7 +1,5 @@
 """The output of a command is written whole, or the command fails."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

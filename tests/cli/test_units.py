@@ -1,7 +1,5 @@
 """The columns of Oarlock's own tables name their units."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -3,8 +3,6 @@
 Prints "exact" if each caller got its own results, no read went back, and no addition was lost or doubled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import sys

@@ -1,7 +1,5 @@
 """The client's calls and results, its fail-over to other endpoints, and the calls that it never repeats."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Callable

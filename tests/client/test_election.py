@@ -1,7 +1,5 @@
 """`Election.run`: a job that one of several clients does, also after outages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A lock or a leadership is lost with its key, even if its lease lives on."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

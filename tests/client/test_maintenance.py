@@ -1,7 +1,5 @@
 """A snapshot that is damaged on the way is never saved."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Pages with a member's state are fetched in bounded time."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from typing import Any

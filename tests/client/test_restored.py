@@ -1,7 +1,5 @@
 """A watch and a mirror end with an error if their cluster has lost the history that they have followed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack

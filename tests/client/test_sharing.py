@@ -1,7 +1,5 @@
 """Threads, event loops and forked children share a client. Watches and leases belong to one loop."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """How a watch handles fragments, progress notifications, and streams that end."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 

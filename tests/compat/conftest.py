@@ -1,7 +1,5 @@
 """Fixtures with Oarlock and etcd, for tests that compare them on a busy machine."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The client's calls for users and roles work on Oarlock and on etcd."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

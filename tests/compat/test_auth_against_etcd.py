@@ -1,7 +1,5 @@
 """Every call by every kind of user is allowed or refused exactly as by etcd."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

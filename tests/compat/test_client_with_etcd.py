@@ -1,7 +1,5 @@
 """The client works with etcd: it is a client for any etcd v3 server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -5,8 +5,6 @@ and times are masked. `{lease}` and `{member}` stand for the latest IDs, `{dir}`
 `{other_url}` for addresses at which nothing listens.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import re

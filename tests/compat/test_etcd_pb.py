@@ -1,7 +1,5 @@
 """The generated message modules match their sources and can be loaded next to other etcd clients."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator

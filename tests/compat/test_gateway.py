@@ -3,8 +3,6 @@
 Both servers start empty, so even the revisions are equal. Only IDs and terms are masked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import re

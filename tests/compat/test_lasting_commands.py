@@ -1,7 +1,5 @@
 """Commands that run until they are stopped print the same as `etcdctl` and exit like it."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The client's leases, locks and elections work on both servers and together with etcdctl."""
 
-from __future__ import annotations
-
 import asyncio
 from asyncio.subprocess import PIPE
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The load generator can run each of its loads on etcd."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The Lock and Election services answer as etcd's do, except where a test says otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """The client's maintenance calls work on Oarlock and on etcd."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

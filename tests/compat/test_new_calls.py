@@ -3,8 +3,6 @@
 `ETCD` names a directory with another etcd to compare with than 3.5.1.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 from collections.abc import AsyncIterator

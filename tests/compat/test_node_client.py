@@ -1,7 +1,5 @@
 """A program that uses npm's `etcd3` package gets the same from Oarlock as from etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

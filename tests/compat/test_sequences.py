@@ -4,8 +4,6 @@
 `OARLOCK_FIRST_SEQUENCE` the first seed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """The client's transactions work on Oarlock and on etcd."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.client import Client, DeleteResponse, GetResponse, PutResponse, TxnResponse, txn

@@ -1,7 +1,5 @@
 """The client's watches are complete and in order on both servers, even if connections are lost."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The tests compare complete responses, except for two things that vary in etcd it
 watches of one stream are served, and how the events of a watch are divided into responses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

@@ -7,8 +7,6 @@ To record a release, extend the scenarios by its new methods, check it out in DI
 That writes a directory for the release, such as `0.4/`. Its files stand for users' data, and never change.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress

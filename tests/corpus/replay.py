@@ -4,8 +4,6 @@ The recorder runs this file with the source of a release. It imports nothing fro
 can move there without a change here.
 """
 
-from __future__ import annotations
-
 import lzma
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A logged command does what it did in the release that logged it. `record.py` has recorded the logs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from pathlib import Path

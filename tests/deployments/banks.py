@@ -1,7 +1,5 @@
 """A bank, and later releases of it: each kind of change once undeclared, and once declared."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import msgspec

@@ -14,8 +14,6 @@ containers listen on the loopback interface::
         assert ledger.answers.items() <= containers["a"].query("visits").items()
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -3,8 +3,6 @@
 The processes are forked from a server that has imported Oarlock, because a test starts dozens of them.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import multiprocessing

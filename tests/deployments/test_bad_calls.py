@@ -1,7 +1,5 @@
 """Calls that change their arguments, fail late, hang or end their process, in the production set-up."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

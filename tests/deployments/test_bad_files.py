@@ -1,7 +1,5 @@
 """A stale index and an unreadable snapshot, in the production set-up."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Data that 0.3 has written for a class with a setting, and with a cache that refers to its state."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The result is right or a clear refusal, never a silent difference.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

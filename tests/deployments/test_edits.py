@@ -1,7 +1,5 @@
 """Deployments of an edited or new command, without a version and without a build."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

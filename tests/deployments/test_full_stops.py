@@ -1,7 +1,5 @@
 """Containers under gunicorn stop together, and start with the next build. ``ROUNDS=10`` does so ten times."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A follower is not sent entries that a snapshot covers, if they ran with other code than the leader's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

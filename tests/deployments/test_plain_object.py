@@ -1,7 +1,5 @@
 """Ordinary Python on real processes, which are stopped cleanly and with SIGKILL."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import itertools

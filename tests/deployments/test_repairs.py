@@ -1,7 +1,5 @@
 """Whose state a member takes, and when it keeps its own, in scripted runs on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from collections.abc import Awaitable, Callable

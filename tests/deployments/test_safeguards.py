@@ -1,7 +1,5 @@
 """What a single member does to be right, or to say that it is not."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -3,8 +3,6 @@
 For many seeds: ``python -m tests.deployments.test_simulated_safeguards FIRST COUNT``.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 

@@ -1,7 +1,5 @@
 """A `Machine` in a `Replica`: the SQLite example, and one that keeps its state across a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Three processes with a database stop one after the other, and start again with an edited command."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

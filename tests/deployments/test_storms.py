@@ -3,8 +3,6 @@
 For many seeds: ``python -m tests.deployments.test_storms FIRST COUNT``.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

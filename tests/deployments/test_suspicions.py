@@ -1,7 +1,5 @@
 """How long a member with an outvoted result waits for a comparison of its state."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """Migrations and edits under gunicorn, with calls on every member. No call to a healthy member may fail."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

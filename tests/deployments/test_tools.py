@@ -1,7 +1,5 @@
 """Snapshots on demand, backups, restores and the listing of a log, from a program and the command line."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

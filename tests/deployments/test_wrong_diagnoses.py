@@ -1,7 +1,5 @@
 """The safeguards must not lose state or stop a whole cluster themselves."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing

@@ -1,7 +1,5 @@
 """The fixtures of the tests for Django's tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

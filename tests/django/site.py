@@ -1,7 +1,5 @@
 """`Site`: runs the processes of the Django project in `project/`, with or without the backport."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """No accepted task is lost when real members and workers are frozen, killed and restarted."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time

@@ -1,7 +1,5 @@
 """The guide's project and the example project work as shown."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

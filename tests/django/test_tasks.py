@@ -1,7 +1,5 @@
 """Real workers run the tasks of a Django project, with and without the backport."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

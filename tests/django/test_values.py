@@ -1,7 +1,5 @@
 """Unusual names, arguments and settings either work or are refused before a task is stored."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

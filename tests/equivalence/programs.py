@@ -1,7 +1,5 @@
 """Composes the source of a class from everyday idioms, and of its next release from kinds of change."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 PRELUDE = """

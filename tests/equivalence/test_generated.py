@@ -7,8 +7,6 @@
 For many programs: ``python -m tests.equivalence.test_generated FIRST COUNT``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import enum

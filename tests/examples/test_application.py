@@ -1,7 +1,5 @@
 """The tutorial "Take an application to production" works as shown, and so do the members that it leads to."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The example bank passes the storm, and a bank that creates money fails it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

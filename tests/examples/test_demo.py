@@ -1,7 +1,5 @@
 """`make demo` kills the members of examples/box_office.py, and would notice a lost ticket."""
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

@@ -1,7 +1,5 @@
 """The JavaScript in the guide to the server's HTTP API works as shown."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

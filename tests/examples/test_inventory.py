@@ -3,8 +3,6 @@
 If you add a program to a page, run its text in a test, and then add that test's file here.
 """
 
-from __future__ import annotations
-
 import re
 
 from tests.test_docs import ROOT

@@ -1,7 +1,5 @@
 """The shorter examples in the guides to Raft in your own program work as shown."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

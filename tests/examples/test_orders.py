@@ -4,8 +4,6 @@ The environment variable `ROUNDS` sets how often each kind of process is killed,
 workers each web server has. Several workers share a member.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

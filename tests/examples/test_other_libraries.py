@@ -1,7 +1,5 @@
 """The programs that the guides show for comparison work with PySyncObj, python-etcd3 and kazoo."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """The election and the growing store run as real processes with a secret, and survive `kill -9` of each."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

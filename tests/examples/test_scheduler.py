@@ -4,8 +4,6 @@
 after each kill.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

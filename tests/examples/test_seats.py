@@ -1,7 +1,5 @@
 """The seat booking example runs as three real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib.util

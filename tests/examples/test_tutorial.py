@@ -1,7 +1,5 @@
 """The README's counter and the tutorial "Replicate a class" work as shown, with real processes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

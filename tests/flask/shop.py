@@ -1,7 +1,5 @@
 """An application with a factory, whose settings each test chooses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

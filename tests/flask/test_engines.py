@@ -1,7 +1,5 @@
 """The options and listeners of the application's engine apply, are harmless, or are refused."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from functools import partial

@@ -1,7 +1,5 @@
 """What a factory sets up either works as in plain Flask, or fails the start."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The guide to Flask-SQLAlchemy works as shown, with the files that Flask-Migrate writes."""
 
-from __future__ import annotations
-
 import importlib
 import re
 import shutil

@@ -1,7 +1,5 @@
 """What counts as the code of a `FlaskMachine`, and of the classes that share its mixins."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

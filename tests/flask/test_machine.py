@@ -1,7 +1,5 @@
 """The methods of a `FlaskMachine` run in its application, whoever calls them."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

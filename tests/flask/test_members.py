@@ -1,7 +1,5 @@
 """A `FlaskMachine` in real members, under faults, and for remote clients."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

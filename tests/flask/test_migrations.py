@@ -1,7 +1,5 @@
 """`FlaskMachine.migrate` runs Flask-Migrate's revisions, and never `env.py`."""
 
-from __future__ import annotations
-
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A program with the recipe of 0.9 moves to `FlaskMachine`, on the data that 0.9 has written."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The random commands for a global session run on `db.session`, beside slow queries and a second bind."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial

@@ -1,7 +1,5 @@
 """Every client reaches a name whose first address drops packets."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import ExitStack

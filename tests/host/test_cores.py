@@ -1,7 +1,5 @@
 """The number of usable cores follows the quotas of both versions of cgroups."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Finding out which file system a directory is on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

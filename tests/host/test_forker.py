@@ -1,7 +1,5 @@
 """A process is only split if its children would share nothing that it reads."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Forked children keep nothing of a member in their parent: real processes, real signals."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

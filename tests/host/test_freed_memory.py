@@ -1,7 +1,5 @@
 """Whether a process reuses the memory that it has freed."""
 
-from __future__ import annotations
-
 import os
 import platform
 import subprocess

@@ -1,7 +1,5 @@
 """A large state is freed in steps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from oarlock.host.garbage import free_some

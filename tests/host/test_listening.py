@@ -1,7 +1,5 @@
 """A port stays open whatever its clients do, and its errors are those of other systems."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """A reader that does not keep up loses lines of the log, and is told so."""
 
-from __future__ import annotations
-
 import io
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Lookups of host names, with name servers that answer late or never."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from oarlock.host.own_address import own_address
 
 NONE = "0" * 32

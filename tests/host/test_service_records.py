@@ -1,7 +1,5 @@
 """SRV records are read in their order, and every failure has a cause."""
 
-from __future__ import annotations
-
 import dns.message
 import dns.rcode
 import pytest

@@ -1,7 +1,5 @@
 """URLs of Unix sockets are read as etcd does, and only abandoned sockets are replaced."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

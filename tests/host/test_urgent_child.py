@@ -1,7 +1,5 @@
 """A child for which callers wait does not yield the processor to others."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

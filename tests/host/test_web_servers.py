@@ -1,7 +1,5 @@
 """What the signal handler of a worker of gunicorn reveals."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from contextlib import closing

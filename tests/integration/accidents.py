@@ -1,7 +1,5 @@
 """What the tests of operators' accidents do with a cluster: of servers, or of programs with a `Replica`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

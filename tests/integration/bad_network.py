@@ -5,8 +5,6 @@
 In these namespaces it needs no special rights, reaches no other network, and leaves no process behind.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

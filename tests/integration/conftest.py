@@ -1,7 +1,5 @@
 """Clusters of real processes: three members of Oarlock, and one of etcd to compare with."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

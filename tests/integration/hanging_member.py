@@ -1,7 +1,5 @@
 """`oarlock serve` with a disk that hangs while a file exists: `hang.NAME` next to the data directory."""
 
-from __future__ import annotations
-
 import os
 import sys
 

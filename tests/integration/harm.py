@@ -1,7 +1,5 @@
 """Faults of a member's disk: lost, old and damaged data, and a disk that is full."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

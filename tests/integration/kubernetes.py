@@ -9,8 +9,6 @@ Then Kubernetes' controllers and scheduler place pods. `--etcd PATH` runs etcd i
 Kubernetes' programs have to be in the PATH. They are in conda-forge's package `kubernetes-server`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

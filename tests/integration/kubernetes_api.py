@@ -1,7 +1,5 @@
 """Runs a Kubernetes API server on loopback, and is a client of it."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence

@@ -7,8 +7,6 @@ The run fails if a Secret is missing, or the members hold an election. It prints
 `--etcd PATH` runs etcd instead, to compare with. `tests.integration.kubernetes` says where the API server is.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

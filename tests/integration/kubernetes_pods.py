@@ -4,8 +4,6 @@ They create the pods of a deployment, and place them on a node that only exists 
 the namespace with everything in it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -5,8 +5,6 @@ unshare -r --net --mount --pid --mount-proc --kill-child python -m tests.integra
 A server is reached through a proxy, which lets one connection fall silent in a backup, and one in a restore.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import logging

@@ -1,7 +1,5 @@
 """Measures the memory of a member's process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

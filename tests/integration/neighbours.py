@@ -11,8 +11,6 @@ the longest wait. The run passes if
     python -m tests.integration.neighbours --seconds 600
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -4,8 +4,6 @@ Each member is a process in a network namespace of its own, on a bridge without 
 through the C library's resolver. The run takes about five minutes, and needs user namespaces and `ip`.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

@@ -1,7 +1,5 @@
 """`oarlock serve` with a bug: it cannot apply a command that contains `POISON`. Runs on any release."""
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

@@ -4,8 +4,6 @@ Members open one connection for messages, and another one for each snapshot. On 
 are answers of the member behind the proxy. So the size of the answers distinguishes the two.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

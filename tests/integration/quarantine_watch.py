@@ -1,7 +1,5 @@
 """Watches the quarantines of a cluster during a soak test, and fails if they pile up."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Container, Sequence

@@ -5,8 +5,6 @@ It takes the flags of `oarlock serve`, and serves its status pages on the client
 again, as it would with a supervisor.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

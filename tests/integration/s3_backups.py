@@ -5,8 +5,6 @@ In the end, they also ship their log there.
 unshare -r --net --mount --pid --mount-proc --kill-child python -m tests.integration.s3_backups DIRECTORY
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import multiprocessing

@@ -26,8 +26,6 @@ or a kernel that allows mounts in a user namespace. Without that, `disk` is left
     python -m tests.integration.soak --seconds 600
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

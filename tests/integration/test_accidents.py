@@ -4,8 +4,6 @@ The tests with the fixture `kind` also run with programs that have a `Replica`: 
 `test_accidents_of_replicas`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys

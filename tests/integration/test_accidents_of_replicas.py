@@ -1,7 +1,5 @@
 """The accidents of `test_accidents` that can happen to programs with a `Replica`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.accidents import Cluster, Replicas

@@ -1,7 +1,5 @@
 """Access control in a cluster of three processes, one of which is killed."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Real members in network namespaces: slow links, and a name whose lookups hang."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Other clients of etcd: grpcio and aetcd, with every member."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import queue

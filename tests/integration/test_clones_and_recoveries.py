@@ -1,7 +1,5 @@
 """Copies, rehearsals, moves and mistaken recoveries beside a cluster, which has to keep all its keys."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys

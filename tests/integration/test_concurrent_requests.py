@@ -7,8 +7,6 @@ The Go client is used through `etcd grpc-proxy`. It opens one connection for eac
 listen on a hundred loopback addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """A member whose data differs from the others'."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path

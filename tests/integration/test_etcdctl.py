@@ -4,8 +4,6 @@ Each command runs on a member and on etcd, and the output must be equal, except 
 headers. Both receive the same writes in the same order, so that revisions are equal, too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Backups of Oarlock start a cluster of etcd, and those of etcd a cluster of Oarlock."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A follower that does not respond neither blocks the leader nor fills its memory."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

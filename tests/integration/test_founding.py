@@ -1,7 +1,5 @@
 """Members that found a cluster, and one that lost its data and must not found it again."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -4,8 +4,6 @@ A joining member knows the address of one other member. The environment variable
 choices.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """How long writes are interrupted when the leader is shut down or killed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 `tests/rpc/http2/hostile.py` has the same attacks for the HTTP/2 layer alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Well-formed but hostile requests: each gets an error, and other clients are served."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 

@@ -1,7 +1,5 @@
 """Kubernetes stores its objects in a cluster of ours. `kubernetes` explains it, and can store more."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -4,8 +4,6 @@ They share a cluster of three members with 25,000 keys of 1.8 kB. m1 is always t
 the keys were written. The others reach m1 and m2 through proxies, which count the bytes of snapshots.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -4,8 +4,6 @@ Clients renew half of the leases like etcd's clients: three times per TTL, and a
 does not answer. The other half are granted continuously, so that some expire at any time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

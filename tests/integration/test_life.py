@@ -1,7 +1,5 @@
 """How the process of a member starts, stops and fails."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

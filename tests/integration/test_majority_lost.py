@@ -1,7 +1,5 @@
 """One member continues after the data of the others were lost, with the commands of the guide."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 The tests run with both versions of etcdctl. Exit codes and texts of refusals are compared with etcd's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

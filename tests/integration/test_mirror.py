@@ -1,7 +1,5 @@
 """`oarlock make-mirror` between Oarlock and etcd, in both directions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Members of the previous release and of this one in the same cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Members that lose their data, or get damaged or old ones, and return without help."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial

@@ -4,8 +4,6 @@ The environment variable `ROUNDS` sets the number of random histories, and `ETCD
 programs of another release of etcd. `--hypothesis-profile=new` draws new histories.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

@@ -1,7 +1,5 @@
 """A leader whose fdatasync does not return."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """Watchers that do not read cost a bounded amount of memory, delay nobody, and miss no event."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A short run of the soak test, which `soak` describes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

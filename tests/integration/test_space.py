@@ -1,7 +1,5 @@
 """A cluster that is out of space, and recovers with a compaction."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

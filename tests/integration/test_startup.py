@@ -1,7 +1,5 @@
 """A member's status lists its unfinished startup steps, and the harness waits for them."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 `traffic` describes the checks. The environment variable `SEED` chooses other faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from itertools import product

@@ -1,7 +1,5 @@
 """Each deadline expires, and none early, through kills, a deployment and a stop of all members."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Three members whose connections all use TLS, with certificates on both sides."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 The environment variable `ROUNDS` repeats this, with more data. Then some members are killed, not stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Watches receive every revision once and in order, even if members are killed or down."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

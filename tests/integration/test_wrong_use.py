@@ -1,7 +1,5 @@
 """Mistakes in the usage cause exit code 2, and what may pass exit code 1, each with one clear line."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

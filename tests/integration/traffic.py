@@ -11,8 +11,6 @@ The times of all acknowledgements are recorded. The longest gap between two show
 interrupted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -8,8 +8,6 @@
 A request may fail while its member ends, but a second attempt has to succeed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

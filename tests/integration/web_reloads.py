@@ -9,8 +9,6 @@ The web server is one of three members, or a remote client. Two members run in t
 built for the version of Python that runs this.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import itertools

@@ -5,8 +5,6 @@
 FOLDER is the output of `scripts/build_lab.py`. It is served from a sub-path by a plain static server.
 """
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import threading

@@ -1,7 +1,5 @@
 """Random commands: a few minutes of trouble for a cluster of the lab."""
 
-from __future__ import annotations
-
 from random import Random
 
 from oarlock.lab.commands import OPTIONS

@@ -3,8 +3,6 @@
 python -m tests.lab.storyboard FOLDER
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

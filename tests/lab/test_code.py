@@ -1,7 +1,5 @@
 """The code that the lab shows for an event is the code of today's core, and contains the deciding rule."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

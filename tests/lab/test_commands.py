@@ -1,7 +1,5 @@
 """Commands are checked before anything happens, and a refusal says what is wrong."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import UsageError

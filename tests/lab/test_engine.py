@@ -1,7 +1,5 @@
 """The engine runs production cores, and the recorder captures exactly what they do."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from random import Random

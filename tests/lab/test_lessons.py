@@ -4,8 +4,6 @@ After a change that is meant to show here: ``pytest tests/lab/test_lessons.py --
 and whether the captions still say what happens.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The view of a running cluster: real members, killed and paused, and what the page is told about them."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Recordings of simulations: what the page plays is what the simulated members did."""
 
-from __future__ import annotations
-
 import json
 import re
 from functools import cache

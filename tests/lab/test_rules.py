@@ -1,7 +1,5 @@
 """Each rule upholds a property, which is violated if and only if the rule is disabled."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

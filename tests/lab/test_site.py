@@ -1,7 +1,5 @@
 """The lab's site: it answers its own page, and nobody else."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

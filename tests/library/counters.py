@@ -1,7 +1,5 @@
 """One counter in each kind of class. The process of a shared member imports this module, so it is small."""
 
-from __future__ import annotations
-
 import oarlock
 from tests.setups.setup import Setup
 

@@ -1,7 +1,5 @@
 """Members on loopback that come and go."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

@@ -3,8 +3,6 @@
 The program takes one order a line, and the application one a request: see `obey`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

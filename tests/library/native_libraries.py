@@ -4,8 +4,6 @@ The program's arguments are a peer URL and some words: see `main`. In its workin
 to the file `forks` for each fork.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """A shop with bugs, on objects and on SQLite, and a cluster of it that has a remote client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing

@@ -1,7 +1,5 @@
 """A class with a dangerous command, and some variants of it."""
 
-from __future__ import annotations
-
 import time
 
 import oarlock

@@ -1,7 +1,5 @@
 """`Replica.changes`: a program reacts to changes of the replicated state."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

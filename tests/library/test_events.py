@@ -1,7 +1,5 @@
 """`Replica.events`: a program hears that the leader, the members or their reachability have changed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

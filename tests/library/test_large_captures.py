@@ -1,7 +1,5 @@
 """Members with a large state: the forked child, its failures, and the slices that replace it."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging

@@ -1,7 +1,5 @@
 """A member replays its log from the disk, and a ready follower gives up its state for a large snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

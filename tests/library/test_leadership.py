@@ -1,7 +1,5 @@
 """`Replica.leadership`: work that one member does while it leads."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Finding members by name or ID."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import UsageError

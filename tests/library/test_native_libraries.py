@@ -1,7 +1,5 @@
 """A member beside NumPy, gRPC and uvloop. Their threads never end, so each case has a process of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

@@ -1,7 +1,5 @@
 """`oarlock.Replica` over real sockets and real disks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

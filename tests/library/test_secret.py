@@ -1,7 +1,5 @@
 """`Replica(…, secret=…)`: one string authenticates and encrypts the traffic between members."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

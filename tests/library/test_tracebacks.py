@@ -1,7 +1,5 @@
 """A failure shows where it happened: in the member's log, and in a note for a caller in another process."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

@@ -1,7 +1,5 @@
 """Calls are client spans of OpenTelemetry, and the spans of a method join no unrelated trace."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

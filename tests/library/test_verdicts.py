@@ -1,7 +1,5 @@
 """The verdicts on attempts, which jobs and consumers share."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock import Reject, Retry, WrongVersion

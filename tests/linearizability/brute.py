@@ -3,8 +3,6 @@
 It shares nothing with the package except `Operation`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

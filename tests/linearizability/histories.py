@@ -1,7 +1,5 @@
 """Histories for the tests, written by hand or generated."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from typing import Any

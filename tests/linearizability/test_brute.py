@@ -1,7 +1,5 @@
 """The checker agrees with a search of every order on ten thousand small histories."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

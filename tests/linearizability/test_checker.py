@@ -1,7 +1,5 @@
 """Verdicts on hand-written histories of registers, and on large ones within a bounded number of steps."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

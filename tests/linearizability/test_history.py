@@ -1,7 +1,5 @@
 """Histories as JSON lines: they can be read back, and an error names the line."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

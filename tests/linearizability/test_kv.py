@@ -1,7 +1,5 @@
 """Bad histories of a key-value store, written by hand: each shows one thing that must never happen."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A lock has one owner at a time, and its tokens grow."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.linearizability import LOCK, Operation, check

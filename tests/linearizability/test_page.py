@@ -1,7 +1,5 @@
 """The page is well-formed and self-contained, and names the operation that does not fit."""
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 from typing import Any

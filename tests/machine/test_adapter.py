@@ -1,7 +1,5 @@
 """How commands from the log are applied. Exceptions are results, and the same on every member."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

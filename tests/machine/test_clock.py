@@ -1,7 +1,5 @@
 """`oarlock.now()` gives a command the time of its log entry."""
 
-from __future__ import annotations
-
 import contextvars
 
 import pytest

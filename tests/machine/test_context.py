@@ -1,7 +1,5 @@
 """The context variables with which commands, queries and snapshots run."""
 
-from __future__ import annotations
-
 import asyncio
 import decimal
 from collections.abc import Iterator

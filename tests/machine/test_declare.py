@@ -1,7 +1,5 @@
 """Declaring commands and queries, checking their arguments, and storing them."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Direct calls of commands are refused if a replica runs the state machine, and ordinary calls otherwise."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """The source refers to a feature level only by the name of a rule."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A timer that could never fire is refused when it is declared, or when its member is created."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, date, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """What a class declares about its versions, and what an adapter makes of it."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs the model checks with larger bounds than the tests: `python -m tests.model --help`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

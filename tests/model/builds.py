@@ -9,8 +9,6 @@ version 2. U's upgrade always succeeds, but F's only until the first command. X 
 a command of another build.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The rules and clauses of the life cycle, each with the edit that removes it from the product."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ Each direction between two members holds the latest messages that were sent. Any
 time, or never. Time stands still: instead, a member may stand for election at any moment.
 """
 
-from __future__ import annotations
-
 import enum
 import pickle
 from collections.abc import Hashable, Iterator

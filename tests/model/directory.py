@@ -4,8 +4,6 @@ The directory is built in a file system in memory, with the small files that the
 the clock and the network are stand-ins.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import os

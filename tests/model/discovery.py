@@ -3,8 +3,6 @@
 Each question to an address is a step of its own, so a member acts on replies of different ages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Visits every reachable state of a model, breadth first, so the first counterexample is a shortest one."""
 
-from __future__ import annotations
-
 import gc
 from collections import deque
 from collections.abc import Hashable, Iterable

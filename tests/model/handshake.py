@@ -3,8 +3,6 @@
 Only their surroundings are stand-ins: the clock, the transport, the runtime, and a view of the Raft core.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping

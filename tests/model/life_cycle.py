@@ -1,7 +1,5 @@
 """The life-cycle model: what the members do by themselves, and what operators and accidents do to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import combinations, permutations, product

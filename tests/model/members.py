@@ -4,8 +4,6 @@ See `handshake.py` and `directory.py` for how the product's classes run. The oth
 calls they mirror. They are pure, so each `Members` object remembers their results.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from itertools import pairwise
 from types import SimpleNamespace

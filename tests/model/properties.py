@@ -1,7 +1,5 @@
 """What the life cycle promises, in terms of the ghost state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from itertools import combinations, permutations

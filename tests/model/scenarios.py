@@ -1,7 +1,5 @@
 """The scenarios of the life-cycle model, each with its own bounds."""
 
-from __future__ import annotations
-
 from tests.model.life_cycle import REPLICATE, SETTLE, Scenario
 from tests.model.properties import (
     KEPT,

@@ -1,7 +1,5 @@
 """Models of members that start without data. They have no log: `life_cycle.py` covers members with one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import Future
 from types import SimpleNamespace

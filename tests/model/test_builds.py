@@ -1,7 +1,5 @@
 """No order of restarts, crashes and partitions lets two builds execute an entry, unless a rule is deleted."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.library.builds import rules

@@ -1,7 +1,5 @@
 """The model check notices when a rule or clause is removed from the product's decision functions."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.model.clauses import NEEDED, REACHING, Clause

@@ -1,7 +1,5 @@
 """Three real cores are safe in every order of steps, and are not without one of the rules of Raft."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.model.core import SCENARIOS, Core

@@ -1,7 +1,5 @@
 """Empty members found two clusters only without one of the rules, or without the guarantee of DNS."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.node import discovery

@@ -1,7 +1,5 @@
 """The explorer visits each state once, and finds a shortest counterexample."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.model.explorer import explore

@@ -1,7 +1,5 @@
 """The life cycle has its properties in each scenario."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.model.clauses import COMPARES_ENTRIES

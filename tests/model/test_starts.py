@@ -1,7 +1,5 @@
 """Members that start without data are safe in every order of steps, and not without their rules."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.node import rules

@@ -3,8 +3,6 @@
 *Ghost* fields record the truth for the properties. No member's decision reads them.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from functools import cache

@@ -1,7 +1,5 @@
 """The probes of a server, a `Replica` and a ready member whose disk hangs, without any request."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """The metrics that depend on the kind of a member's state."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

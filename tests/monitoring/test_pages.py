@@ -1,7 +1,5 @@
 """The pages with a member's state, for probes."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from oarlock.errors import RequestTimeout, Stopped

@@ -1,7 +1,5 @@
 """A pause of the event loop that comes near the election timeout is reported, with its cause."""
 
-from __future__ import annotations
-
 import _thread
 import gc
 import signal

@@ -1,7 +1,5 @@
 """What a test needs to run a `Node` without a server or a `Replica`."""
 
-from __future__ import annotations
-
 from random import Random
 
 from oarlock.machine import StateMachine

@@ -4,8 +4,6 @@ A real cluster passes through many of these states within a millisecond. `tests/
 `tests/sim/test_parting.py` run the same code among real members.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from types import SimpleNamespace

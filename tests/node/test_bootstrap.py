@@ -1,7 +1,5 @@
 """Founding members that may have taken part before, with any order of starts, crashes and lost disks."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

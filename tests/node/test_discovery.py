@@ -1,7 +1,5 @@
 """What a member without data makes of the processes that it finds."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

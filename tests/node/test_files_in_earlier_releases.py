@@ -1,7 +1,5 @@
 """The small files that earlier releases have written to a data directory."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

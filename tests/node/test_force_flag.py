@@ -1,7 +1,5 @@
 """`--force-new-cluster` has an effect once, and only on a member with data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """A member begins a new cluster with its data."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

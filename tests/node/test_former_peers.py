@@ -1,7 +1,5 @@
 """A recovered member reports another cluster that has its data at a former peer's address."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -1,7 +1,5 @@
 """When the healer takes a member for gone, whom it lets return, and when a new member is healthy."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

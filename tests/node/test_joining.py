@@ -1,7 +1,5 @@
 """Members whose join or replacement was interrupted."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What keeps an empty member from founding a second cluster, and what it tells the others."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from random import Random

@@ -1,7 +1,5 @@
 """Whose claim to an ID a running member believes, and when it claims its own."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Whom a running member asks, which answers count, and what it says about itself."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from types import SimpleNamespace

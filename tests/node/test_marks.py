@@ -1,7 +1,5 @@
 """What members remember of each other, to notice a stale copy of a member's data."""
 
-from __future__ import annotations
-
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.rules import LogPosition, is_stale
 from oarlock.raft.messages import AppendEntriesReply, RequestVoteReply

@@ -1,7 +1,5 @@
 """When a stopping member passes its vote on, waits, warns or just leaves."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Who gets the vote of a member that stops or is down, whom a leader evicts, and who may return."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

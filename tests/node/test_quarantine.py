@@ -1,7 +1,5 @@
 """A replaced member's data is set aside whole, and deleted only if it is proven to be redundant."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 from itertools import count

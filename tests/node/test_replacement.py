@@ -1,7 +1,5 @@
 """How members answer servers that join, or that return without their data."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Replicas that are started again with other addresses, or beside a recovered member."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

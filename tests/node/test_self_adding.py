@@ -1,7 +1,5 @@
 """Which members may add themselves."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The table that decides a member's start, and how a member follows its plan."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

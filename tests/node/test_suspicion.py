@@ -1,7 +1,5 @@
 """A member keeps the data that it suspects, and examines it again."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import shutil

@@ -1,7 +1,5 @@
 """Members check over real connections whether they have lost their data, or have a stale copy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """A single member, for tests of single rules: the test plays all other members and the disk."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -21,8 +21,6 @@ happens that could violate it, so the cost does not depend on the length of the 
   began.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Each plain command is unique and is sent once: if it was acknowledged, it must s
 must never appear. Clients with a session repeat a command through any members until one of them answers.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -6,8 +6,6 @@ messages, and can be cut. `Clients` check what they are told, and the `Observer`
 happens.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The disk of a member in a schedule: hard state, log, snapshots, and sometimes the state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oarlock.raft.ready import Ready

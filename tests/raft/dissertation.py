@@ -7,8 +7,6 @@ holds that every rule has a test or a reason, and that the tests and the code na
 Tests are named by their files below ``tests/``, code by its module in `oarlock.raft`, or in `oarlock`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -4,8 +4,6 @@ Generated parts are between ``<!-- drawn: name -->`` and ``<!-- end -->``. `test
 them with the results of this module, and writes them again with ``--rewrite``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import get_args

@@ -4,8 +4,6 @@ If the checksums of two members differ at the same index, the members have appli
 different order. Commands of sessions (dissertation 6.3) may be in the log twice, but are executed once.
 """
 
-from __future__ import annotations
-
 import zlib
 from dataclasses import dataclass
 

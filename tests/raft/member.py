@@ -5,8 +5,6 @@ with a delay, and is sometimes lost. The member writes and fetches snapshots. It
 speed, and may jump forward like that of a paused virtual machine.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

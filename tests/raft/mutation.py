@@ -5,8 +5,6 @@ applying loudly when the code it edits changes. `broken(mutation)` puts it in pl
 function's code object, and takes it out again. The lab has some of them, too: see `shared`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

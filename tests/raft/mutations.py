@@ -3,8 +3,6 @@
 `HARMLESS` lists what looks like a rule and breaks nothing, with the reason.
 """
 
-from __future__ import annotations
-
 from oarlock.raft import candidate, reconfiguration, snapshots, term_rule, transfer, votes
 from oarlock.raft.progress import Progress
 from oarlock.raft.raft import Raft

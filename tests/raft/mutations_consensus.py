@@ -1,8 +1,6 @@
 """Mutations of the plain algorithm: every rule of Figure 2 of the paper, PreVote, CheckQuorum, stickiness,
 ReadIndex, forwarding, and the rules of durability."""
 
-from __future__ import annotations
-
 from oarlock.raft import (
     candidate,
     follower,

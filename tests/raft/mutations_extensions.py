@@ -1,7 +1,5 @@
 """Mutations of what comes on top: membership changes, snapshots, sessions, transfers, sick disks, leases."""
 
-from __future__ import annotations
-
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.raft import (
     buffered_entries,

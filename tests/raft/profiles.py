@@ -5,8 +5,6 @@ add membership changes, snapshots, transfers, hanging disks, sessions and leases
 time.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.raft.cluster import Conditions

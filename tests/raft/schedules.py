@@ -11,8 +11,6 @@ leader, no membership change is unfinished, a new command is committed everywher
 read, and the logs are trimmed. One of the `trials` follows.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace

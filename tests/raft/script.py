@@ -1,7 +1,5 @@
 """The commands of scripts and the lines of transcripts, which `Stage` reads and writes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -7,8 +7,6 @@ Disks write at once unless they are `slow`. Messages wait until they are deliver
 written and fetched on command.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

@@ -4,8 +4,6 @@ A seed chooses one of the `PROFILES` and varies its rates, because schedules tha
 test one thing thoroughly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

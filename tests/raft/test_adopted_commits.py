@@ -1,7 +1,5 @@
 """A member adopts a peer's commit only as far as the two logs are known to be equal."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.raft.log import RaftLog

@@ -1,7 +1,5 @@
 """Slow links: heartbeats that overtake entries, and messages that are still arriving."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.raft.backlog import overtake

@@ -1,7 +1,5 @@
 """A leader limits what it has to remember, and refuses more with `Busy`."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import Busy

@@ -1,7 +1,5 @@
 """Entries that a follower gets before its snapshot, between a real leader and a real follower."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Measuring in rounds whether a learner keeps up (dissertation 4.2.1). A round may take one second here."""
 
-from __future__ import annotations
-
 from oarlock.raft.progress import CatchUpTracker
 
 LIMIT = 1.0

@@ -1,7 +1,5 @@
 """The cluster's clock never decreases, and continues from the last timestamp (dissertation 6.3)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

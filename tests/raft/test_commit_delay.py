@@ -1,7 +1,5 @@
 """When followers learn that an entry is committed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

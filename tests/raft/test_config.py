@@ -1,7 +1,5 @@
 """Settings are validated on construction, and the error names the invalid one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What counts as durable while several writes are in progress."""
 
-from __future__ import annotations
-
 from oarlock.raft.durability import Durability
 from oarlock.raft.log import RaftLog
 from oarlock.raft.types import CompactedPrefix, Entry, HardState

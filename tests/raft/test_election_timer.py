@@ -1,7 +1,5 @@
 """How long a member waits for a leader."""
 
-from __future__ import annotations
-
 import math
 import random
 

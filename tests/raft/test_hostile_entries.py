@@ -1,7 +1,5 @@
 """Invalid entries are refused before they reach the log, where they would break every restart."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import WireError

@@ -10,8 +10,6 @@ leader, and the old configuration stays in effect. Otherwise the next leader fin
 joint phase to the new configuration. The old leader returns and follows. Then the cluster works again.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

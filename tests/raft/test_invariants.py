@@ -1,7 +1,5 @@
 """Each invariant detects its violation, which a test causes by hand."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Learners get the log but never count for a majority, so nothing waits for them (dissertation 4.2.1)."""
 
-from __future__ import annotations
-
 import random
 
 from oarlock.raft.config import Config

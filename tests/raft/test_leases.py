@@ -1,7 +1,5 @@
 """Lease reads (dissertation 6.4.1): when a leader may answer without asking the others."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

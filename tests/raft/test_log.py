@@ -1,7 +1,5 @@
 """The log: consecutive entries, of which only uncommitted ones are truncated."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Configurations in the log: the last one is in effect, committed or not."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import InvariantViolated, UsageError, WireError

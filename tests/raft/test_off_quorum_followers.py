@@ -1,7 +1,5 @@
 """When a follower gets entries if the latest commit did not need it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -6,8 +6,6 @@ complete and correct. Some subjects have their own files: `test_planning.py`, `t
 `test_transfer.py`, `test_snapshots.py` and `test_leases.py`.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import random

@@ -4,8 +4,6 @@ Everything depends on one property: if two configurations can be in effect one a
 one shares a member with each quorum of the other (dissertation 4.1, 4.3).
 """
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """A leader probes until both logs agree, and then sends entries without waiting, up to a limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import InvariantViolated

@@ -1,7 +1,5 @@
 """Quorum arithmetic, compared with a simple and slow implementation."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

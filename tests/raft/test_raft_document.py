@@ -1,7 +1,5 @@
 """The pages about the core name code that exists, and their generated parts are up to date."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re

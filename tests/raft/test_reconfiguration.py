@@ -1,7 +1,5 @@
 """How a leader carries out membership changes, and which ones it refuses (dissertation, chapter 4)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

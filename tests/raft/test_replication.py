@@ -1,7 +1,5 @@
 """After a lost or overtaken message, a leader retransmits entries without filling a slow link."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

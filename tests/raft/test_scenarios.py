@@ -4,8 +4,6 @@ The lines below each command say what happened. After an intended change of beha
 tests/raft/test_scenarios.py --rewrite`` and review the difference.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

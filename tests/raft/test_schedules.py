@@ -5,8 +5,6 @@ On a failure the seed is in the message. To watch it happen::
     python -c "from tests.raft.schedules import run_schedule; run_schedule(1234, log=print)"
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

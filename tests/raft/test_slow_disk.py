@@ -1,7 +1,5 @@
 """A slow disk does not look like a dead member, because heartbeats are answered at once."""
 
-from __future__ import annotations
-
 from oarlock.raft.roles import Role
 from tests.raft.stage import Stage
 

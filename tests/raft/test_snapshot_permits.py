@@ -1,7 +1,5 @@
 """At most a minority of the voters may write snapshots at the same time (dissertation 5.1.2)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

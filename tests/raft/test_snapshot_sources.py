@@ -1,7 +1,5 @@
 """Followers get their snapshots from other followers, and only if that fails from the leader."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots in the core: removed entries, offers and installation (dissertation 5.1)."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

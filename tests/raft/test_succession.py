@@ -1,7 +1,5 @@
 """What the successor of a member that has lost its data asks for."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.raft.types import Change, Configuration, Member

@@ -1,7 +1,5 @@
 """Leadership transfer (dissertation 3.10), and what happens to commands in the meantime."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Any

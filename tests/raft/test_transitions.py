@@ -5,8 +5,6 @@ log, then the messages that were sent and other duties of the driver). ``pytest 
 --rewrite`` writes it again. The tests below check rules that must hold whatever the table says.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from pathlib import Path

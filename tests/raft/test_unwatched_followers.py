@@ -1,7 +1,5 @@
 """How a follower without waiting clients receives and applies entries in larger batches."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

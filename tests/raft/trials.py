@@ -5,8 +5,6 @@ only visible in a calm cluster, such as: a member that returns does not disturb 
 without a quorum steps down, and a new member is promoted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from oarlock.raft.messages import PreVoteReply, RequestVote

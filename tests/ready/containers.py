@@ -5,8 +5,6 @@ A container has its own network and a read-only root, with its volume and its se
 stand in for the image, and a shared /etc/hosts for the name server. Compose gets IPv4, and Kubernetes IPv6.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

@@ -1,7 +1,5 @@
 """Ready members and `oarlock replica dashboard` as processes, for the tests of the page and of its server."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

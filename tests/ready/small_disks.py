@@ -4,8 +4,6 @@ Run it in an empty directory with ``unshare --map-root-user --net --mount``. Eac
 member's file system.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

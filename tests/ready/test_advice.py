@@ -1,7 +1,5 @@
 """Every command and flag in a ready member's advice exists for it, and its manual lists them."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

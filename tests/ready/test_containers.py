@@ -1,7 +1,5 @@
 """The commands and files of the containers in `deploy` make a cluster that survives new addresses."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

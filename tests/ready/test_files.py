@@ -1,7 +1,5 @@
 """The files of `oarlock replica init`, and how clients find their cluster."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """The README's guarantees hold for three ready members in real processes, over TLS."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

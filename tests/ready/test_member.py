@@ -1,7 +1,5 @@
 """`oarlock replica serve`, started as its systemd unit starts it."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """What the operator of ready members sees, and what their mistakes do."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Neither `renew` nor `restore` gives back the access that an operator has taken away."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 from pathlib import Path

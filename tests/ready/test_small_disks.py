@@ -1,7 +1,5 @@
 """Ready members refuse growth before their disks are full."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

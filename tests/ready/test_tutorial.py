@@ -1,7 +1,5 @@
 """The tutorial works as written, with an installed wheel, on separate hosts."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A ready member that has run 0.3 has all commands with this release, for programs and for people."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """When the peers in a member's file change, and what it reports about its file and its limits."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from pathlib import Path

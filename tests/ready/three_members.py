@@ -1,7 +1,5 @@
 """`Members`: ready members in real processes, which a test can freeze, kill and restart."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Run it in an empty directory with ``unshare --map-root-user --net --mount``, so 
 network. It uses the `oarlock` and `python` on the PATH. Only `scp` is replaced, by a local copy.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -4,8 +4,6 @@ The garbage collector is off meanwhile, because a member runs it too rarely to r
 exactly what Python holds, whereas the resident size also depends on the allocator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import re

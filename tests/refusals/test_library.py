@@ -1,7 +1,5 @@
 """Each refusal of the library leaves nothing behind, on three members and in their callers."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A member in a process of its own, with the collector's real settings, does not grow with refusals."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

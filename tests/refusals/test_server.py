@@ -1,7 +1,5 @@
 """Each refusal of the etcd server leaves nothing behind, on three members and in their client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Every limit in the manual has a test that its refusal leaves nothing behind, or a reason to have none."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.refusals import test_library, test_server

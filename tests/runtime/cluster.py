@@ -1,7 +1,5 @@
 """A cluster for tests, with connections that can be cut, and disks in memory that can fail and crash."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

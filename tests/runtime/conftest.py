@@ -1,7 +1,5 @@
 """Run every test in this directory on virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.runtime.virtual_time import VirtualLoop

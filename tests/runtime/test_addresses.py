@@ -1,7 +1,5 @@
 """The list of members that the transport gets when the configuration changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The leadership is transferred to members that have applied their log, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

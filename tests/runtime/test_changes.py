@@ -1,7 +1,5 @@
 """Membership changes and leadership transfers in a running cluster, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

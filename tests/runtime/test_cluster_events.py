@@ -1,7 +1,5 @@
 """What a member remembers of its past: enough to explain a failure, bounded, and without its users' data."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

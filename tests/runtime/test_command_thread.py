@@ -1,7 +1,5 @@
 """Commands keep their thread, and with it their scoped sessions, for as long as the member runs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

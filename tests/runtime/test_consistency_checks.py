@@ -1,7 +1,5 @@
 """Members compare parts of their data with notes, which travel outside the log."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """`DeadlineTimer` notices many deadlines with one timer."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 

@@ -1,7 +1,5 @@
 """Each finding of `diagnose`, from the status of a healthy cluster with one difference."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A stopping member adopts the commits that its stopping peers know of."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Members log who was elected, by whom, and why, in one line for each event."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

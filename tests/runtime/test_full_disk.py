@@ -1,7 +1,5 @@
 """One member whose disk is full, while the others have space."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The rule that decides whose data are wrong."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """A command that is lost with one leader after the other is sent ever more slowly, until its timeout."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 

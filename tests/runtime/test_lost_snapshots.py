@@ -1,7 +1,5 @@
 """The snapshots of running members are deleted or become unreadable, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from typing import Any

@@ -1,7 +1,5 @@
 """Which changes a member wants in its own entry."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from oarlock.raft import Configuration, Member

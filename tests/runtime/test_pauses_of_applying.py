@@ -1,7 +1,5 @@
 """A member that applies nothing for a while, because its state is being captured, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster

@@ -4,8 +4,6 @@ The model chooses leaders, has the log, and may lose, delay and refuse what is s
 as Raft allows. It knows what was really appended, so it can check the answers of the callers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import weakref

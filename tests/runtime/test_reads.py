@@ -1,7 +1,5 @@
 """Linearizable reads with a small model of the core: no read sees a state that is older than itself."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

@@ -1,7 +1,5 @@
 """The order in which the ready loop stores, sends and applies, with a real core and recorded calls."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

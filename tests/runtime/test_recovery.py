@@ -1,7 +1,5 @@
 """The start of a member, with every way in which log and snapshot can differ after a crash."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Three complete members, with storage and transport that can fail, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@
 gigabytes of memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Snapshots in a running cluster: written, sent, installed and loaded, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

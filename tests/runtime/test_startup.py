@@ -1,7 +1,5 @@
 """When the running members of a cluster have finished starting."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

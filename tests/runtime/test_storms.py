@@ -6,8 +6,6 @@ An operator adds, promotes and removes members, and transfers the leadership. Sn
 every member that was away needs one. A seed decides everything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

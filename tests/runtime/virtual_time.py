@@ -3,8 +3,6 @@
 So tests of timeouts and elections take no time, and do not depend on the machine's load.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The place where servers run."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

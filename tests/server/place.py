@@ -1,7 +1,5 @@
 """Servers that run in the test's process, each with its own ports and directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from oarlock.client import Client

@@ -1,7 +1,5 @@
 """The addresses that a member advertises when it listens on all addresses of its machine."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

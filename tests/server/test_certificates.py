@@ -1,7 +1,5 @@
 """Members with certificates: self-signed ones, and addresses with and without TLS on the same member."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """etcd's YAML files are obeyed, whatever their name."""
 
-from __future__ import annotations
-
 import gc
 import json
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A member rewrites its store while clients write, and if that fails, nothing has changed."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Members find each other in DNS, and only when they need it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Environment variables: which ones count as set, and warnings about unknown ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import UsageError

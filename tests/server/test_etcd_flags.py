@@ -1,7 +1,5 @@
 """How Oarlock treats each flag of etcd 3.5.33, 3.6.10, 3.6.14 and 3.7.1."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import UsageError

@@ -1,7 +1,5 @@
 """`oarlock serve` ends with code 2, after which systemd gives up, only if a retry cannot help."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Flags are parsed by the rules of Go's `flag` package."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import UsageError

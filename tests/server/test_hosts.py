@@ -1,7 +1,5 @@
 """A member survives its host: few descriptors, a log that nobody reads, IPv4 and IPv6, and a watchdog."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -1,7 +1,5 @@
 """Which handler gets an HTTP request, and which web pages may use the API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A member's identity comes from its data, from its flags, or from the cluster that it joins."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

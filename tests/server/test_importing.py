@@ -1,7 +1,5 @@
 """Members start in directories that `etcdutl snapshot restore` has made."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """A cluster cannot be founded with more members than it could get by adding them."""
 
-from __future__ import annotations
-
 import pytest
 
 import oarlock

@@ -1,7 +1,5 @@
 """`/metrics` has the right numbers. tests/compat compares their names with etcd's."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -5,8 +5,6 @@
 three members with etcd 3.5.1 and ``--metrics extensive``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

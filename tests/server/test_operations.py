@@ -1,7 +1,5 @@
 """The operations of the store are counted as in etcd."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

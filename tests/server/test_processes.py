@@ -3,8 +3,6 @@
 These tests run etcd instead of Oarlock, so that they test only the harness.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

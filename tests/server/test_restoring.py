@@ -1,7 +1,5 @@
 """Restoring a new cluster from a snapshot of another one."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import subprocess

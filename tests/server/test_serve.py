@@ -1,7 +1,5 @@
 """How `oarlock serve` ends, and what it tells a supervisor."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A member in this process starts, serves, shuts down cleanly, and keeps its data."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -1,7 +1,5 @@
 """Settings: precedence, defaults, and a one-line error for each invalid setting."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

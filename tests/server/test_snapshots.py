@@ -1,7 +1,5 @@
 """Snapshots of a whole server: written as the flag says, sent to new members, and used at a start."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """The arguments that kubeadm writes into etcd's static pod start a member, and the pod's probes pass."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

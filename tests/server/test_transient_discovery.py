@@ -1,7 +1,5 @@
 """A member that DNS does not help yet ends with a code after which its supervisor starts it again."""
 
-from __future__ import annotations
-
 import dns.message
 import dns.rcode
 import pytest

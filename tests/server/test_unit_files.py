@@ -3,8 +3,6 @@
 The tests do with the settings in a unit file what systemd does, but in a temporary directory.
 """
 
-from __future__ import annotations
-
 import configparser
 import os
 import resource

@@ -1,7 +1,5 @@
 """Clients reach a member through Unix sockets, with and without TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

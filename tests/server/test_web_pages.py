@@ -1,7 +1,5 @@
 """A web page cannot use a member on the same machine, unless `--cors` lets it."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from contextlib import closing

@@ -8,8 +8,6 @@ A shared member costs a new interpreter, so each test runs in only one of the sh
 `NIGHTLY=1`.
 """
 
-from __future__ import annotations
-
 import sys
 import zlib
 from collections.abc import Iterator

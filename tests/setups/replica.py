@@ -5,8 +5,6 @@ have the build in force. A sole member cannot stand by, so it gets two *companio
 with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

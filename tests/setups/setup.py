@@ -1,7 +1,5 @@
 """`Setup`: the settings of the member under test."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -7,8 +7,6 @@ It writes one line of JSON per bug to `--out`, and stores the plan that found th
 where the test suite reads it.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

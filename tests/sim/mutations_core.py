@@ -4,8 +4,6 @@ Most come from `tests.raft`, where the core's own schedules find them. Here they
 whole member: a real log on a disk, a real store, and clients that see only answers.
 """
 
-from __future__ import annotations
-
 from oarlock.raft import backlog, leader, quorum, reads
 from oarlock.raft.raft import Raft
 from tests.raft.mutation import Mutation

@@ -1,7 +1,5 @@
 """Bugs planted in the store's transactions, leases, compaction, access control, alarms and watches."""
 
-from __future__ import annotations
-
 from oarlock.raft.cluster_clock import ClusterClock
 from oarlock.runtime.proposals import Proposals
 from oarlock.server.api.unlogged_renewals import UnloggedRenewals

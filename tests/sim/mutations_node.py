@@ -1,7 +1,5 @@
 """Bugs planted in a member's life cycle. Only accidents reveal most of them: see `oarlock.sim.accidents`."""
 
-from __future__ import annotations
-
 from oarlock.node import force_new_cluster, quarantine, rules
 from oarlock.node.instance import MemberInstance
 from oarlock.node.vetting import Vetting

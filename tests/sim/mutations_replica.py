@@ -4,8 +4,6 @@ The core's own tests cannot find them: that takes disks that lose power, process
 clients that compare answers.
 """
 
-from __future__ import annotations
-
 from oarlock.machine.built_in.sessions import Sessions, _Session
 from oarlock.machine.dispatcher import Dispatcher
 from oarlock.machine.snapshots.reader import StateReader

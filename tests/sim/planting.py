@@ -11,8 +11,6 @@ There are two ways to look for it:
   plans that `draw` makes of seeds, so every run of the test suite uses it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager

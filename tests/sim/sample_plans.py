@@ -1,7 +1,5 @@
 """Plans that always fail, and one that never ends, without a planted bug."""
 
-from __future__ import annotations
-
 from oarlock.sim.plan import Fault, LinkQuality, Parameters, Plan
 
 HOPELESS = Plan(

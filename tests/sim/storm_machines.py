@@ -3,8 +3,6 @@
 They have their own module, so that fresh processes can import them.
 """
 
-from __future__ import annotations
-
 import datetime
 import os
 import random

@@ -1,7 +1,5 @@
 """Accidents are drawn often enough, and counted. `mutations_node` shows that their checks can fail."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

@@ -1,7 +1,5 @@
 """Simulated members keep an archive, and the checker notices when it is wrong."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Members are safe and make progress with a clock that advances in steps, as on Windows."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from itertools import count, islice

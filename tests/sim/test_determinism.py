@@ -1,7 +1,5 @@
 """A seed always gives the same run: in two processes with different hash seeds, and twice in one process."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Equal containers under one DNS name keep one cluster and all its writes, whatever the orchestrator does."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import get_args

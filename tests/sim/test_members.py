@@ -1,7 +1,5 @@
 """Simulations with members that add themselves, that leave, and that have no disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.node.self_adding import has_added_itself

@@ -1,7 +1,5 @@
 """Stops that coincide with the loss of another member."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -5,8 +5,6 @@ are tried, which is slow: `--rewrite` then stores the one that did. `python -m t
 searches further.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.raft.mutations import MUTATIONS

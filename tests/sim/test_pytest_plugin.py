@@ -1,7 +1,5 @@
 """The fixture `storm` as a user sees it, in a separate test file and directory."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

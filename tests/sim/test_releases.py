@@ -1,7 +1,5 @@
 """Clusters whose members run the previous release and this one in turn, under every fault."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from itertools import count, islice

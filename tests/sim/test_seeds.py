@@ -1,7 +1,5 @@
 """Simulations of each workload pass with fixed seeds. `make sim` and the nightly job try new ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count, islice
 from typing import get_args

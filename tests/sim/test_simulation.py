@@ -1,7 +1,5 @@
 """A simulation enforces its requirements: a cluster that only looks alive does not pass."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Worlds for tests: a process on virtual time, without a cluster around it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A program with a global session. Its commands follow a script, so that they can do anything wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Sessions and connections behave as on plain SQLite, inside a command that is all or nothing."""
 
-from __future__ import annotations
-
 import gc
 import sqlite3
 from collections.abc import Callable

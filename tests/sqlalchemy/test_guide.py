@@ -1,7 +1,5 @@
 """The programs in the guide to SQLAlchemy work as shown."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 from contextlib import closing

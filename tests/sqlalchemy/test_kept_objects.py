@@ -1,7 +1,5 @@
 """A command cannot lose its edit of an object that a query has kept."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

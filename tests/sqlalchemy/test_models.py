@@ -1,7 +1,5 @@
 """A model that was edited after its table had been created is reported."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Random commands on a global session leave the rows that new sessions leave in a plain file."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Callable

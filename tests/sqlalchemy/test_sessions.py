@@ -1,7 +1,5 @@
 """Nothing of a session reaches the next call."""
 
-from __future__ import annotations
-
 import asyncio
 import cProfile
 import sys

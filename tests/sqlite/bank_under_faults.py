@@ -5,8 +5,6 @@ It mounts small file systems, and so needs a mount namespace of its own::
     unshare --mount --map-root-user python -m tests.sqlite.bank_under_faults DIRECTORY SEED ROUNDS
 """
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Running members for the tests."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, closing
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """State machines for the tests, and a member without a cluster around it."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path

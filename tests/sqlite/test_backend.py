@@ -1,7 +1,5 @@
 """Snapshots, checksums, migrations and failing disks of a `SqliteMachine`."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 import os

@@ -1,7 +1,5 @@
 """After a deployment with all members stopped, one that has missed some statements gets them from the log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

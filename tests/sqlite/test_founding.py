@@ -1,7 +1,5 @@
 """Nothing may precede the entry with a new database's schema, or each member would keep its own rows."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """All members stop at about the same time, under load, and none leaves a statement to its next start."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from itertools import product

@@ -1,7 +1,5 @@
 """A stale FTS5 index fails the calls that meet it, and any other corruption stops the member."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing, suppress
 from typing import Any

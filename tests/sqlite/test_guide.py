@@ -1,7 +1,5 @@
 """The programs in the guide to SQLite work as shown."""
 
-from __future__ import annotations
-
 import runpy
 import sqlite3
 import subprocess

@@ -5,8 +5,6 @@ A second copy loses what was not synced in `sqlite/`. The tests of the storage d
 snapshots. A member then starts from each copy that differs from the others.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

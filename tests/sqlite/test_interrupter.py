@@ -1,7 +1,5 @@
 """An interruption ends a command that should stop. It reaches neither the rollback nor another command."""
 
-from __future__ import annotations
-
 import ctypes
 import logging
 import operator

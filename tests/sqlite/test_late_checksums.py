@@ -1,7 +1,5 @@
 """A peer's request for checksums does not make a member that stops lose its working copy."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The conditions under which a leader runs commands, and logs what they have done."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

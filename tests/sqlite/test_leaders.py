@@ -1,7 +1,5 @@
 """Running members, of which only the leader runs the commands."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import uuid

@@ -1,7 +1,5 @@
 """`commands()`, `changes()` and watches on a member that applies the statements of another class."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """A command on SQLite that does not end is reported, and ended once it has kept others waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

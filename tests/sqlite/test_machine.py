@@ -1,7 +1,5 @@
 """The database is the only state of a `SqliteMachine`, with a replica, without one, and in a storm."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import os

@@ -1,7 +1,5 @@
 """An operator's statements share a batch with other commands, and have the same guards."""
 
-from __future__ import annotations
-
 from oarlock import CommandFailed, WrongVersion
 from oarlock.machine.execution.on_leader.operator_sql import sql_call
 from oarlock.machine.values.calls import encode_decoded

@@ -1,7 +1,5 @@
 """A command may read another database, but fails before it writes to one."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Members under load get another real version of SQLite, and a ledger outside has what they acknowledged."""
 
-from __future__ import annotations
-
 import json
 import os
 import queue

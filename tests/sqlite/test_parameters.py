@@ -1,7 +1,5 @@
 """Calls from a member whose class has other parameters than the leader's."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`replay`, `oarlock inspect` and earlier states, for a log of statements."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """While versions of SQLite differ, only the writes that compute the same values everywhere go on."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Replacing the database of a member that is still running a command."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """A `SqliteMachine` in running members has all that another class has."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

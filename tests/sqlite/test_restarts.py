@@ -1,7 +1,5 @@
 """A clean stop writes a snapshot, and the next start keeps the database only if it equals that snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

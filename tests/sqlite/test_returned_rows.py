@@ -1,7 +1,5 @@
 """Equal rows match a logged checksum, whichever types a version of SQLite gives their whole numbers."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.sqlite.recording import checksum_of_rows

@@ -1,7 +1,5 @@
 """Rows have names, and results have the types of their annotations."""
 
-from __future__ import annotations
-
 import pickle
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Savepoints, pragmas, FTS5 and the output of `.schema` work as users of `sqlite3` expect."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """A slow query holds up no write, and ends when its caller gives up."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """A database gives space back, and neither commands nor checksums can tell."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import shutil

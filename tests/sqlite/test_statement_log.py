@@ -1,7 +1,5 @@
 """The statements that a leader logs give every member the rows that plain `sqlite3` would have."""
 
-from __future__ import annotations
-
 import gc
 import random
 import sqlite3

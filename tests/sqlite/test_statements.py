@@ -1,7 +1,5 @@
 """Named parameters are looked up as in `sqlite3`."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from contextlib import closing

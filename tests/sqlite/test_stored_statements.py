@@ -3,8 +3,6 @@
 The file stands for users' data, and never changes. It was written by running this module.
 """
 
-from __future__ import annotations
-
 import lzma
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`storm` on a database, whose commands only the leader runs."""
 
-from __future__ import annotations
-
 import random
 import uuid
 from datetime import date

@@ -1,7 +1,5 @@
 """On a member, only the thread of a command, a query or an upgrade can use the database."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

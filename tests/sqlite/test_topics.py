@@ -1,7 +1,5 @@
 """On SQLite, a command only reruns the watches of its topic, unless this member cannot know its effect."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import Any

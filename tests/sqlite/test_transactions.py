@@ -1,7 +1,5 @@
 """Each command is one transaction, whose effect is the same on every member."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An upgrade is only reported as edited if another Python cannot be the cause."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from typing import Any

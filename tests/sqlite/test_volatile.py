@@ -1,7 +1,5 @@
 """A statement caches the results of date functions, which changes neither them nor what it draws."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Write and read logs in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """What the archive keeps, when it yields, and what can be read from it."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ The model allows the hard state and the log of the last acknowledged batch, or o
 to the index of a `compact` may be missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

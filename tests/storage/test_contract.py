@@ -1,7 +1,5 @@
 """Every implementation passes the storage contract."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """Power cuts at every point: acknowledged data survives, and nothing else appears."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import re

@@ -4,8 +4,6 @@
 `CorruptLog` with the file and an offset in it, and that nothing was changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

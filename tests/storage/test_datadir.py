@@ -1,7 +1,5 @@
 """The data directory: its lock, its identity, and when its store is kept."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """When a store that was never synced is kept after its process has ended."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`DiskStorage` with real files and its thread."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The file systems: the real one, and the one in memory that can simulate crashes."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

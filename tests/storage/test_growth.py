@@ -1,7 +1,5 @@
 """The log's segments and the reserve start small, and grow with the data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The incarnations that a founding member stores."""
 
-from __future__ import annotations
-
 import errno
 import re
 import shutil

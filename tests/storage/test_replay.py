@@ -1,7 +1,5 @@
 """A log can leave its committed entries on the disk at a start, and read them again in batches."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """A disk that hangs: nothing is acknowledged until it recovers, and the event loop is not blocked."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Snapshots: every implementation passes the contract, and those on disk survive power cuts and damage."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

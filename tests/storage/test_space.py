@@ -1,7 +1,5 @@
 """The log's limit on a disk, and the reserve."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An invalid last record is removed only if an interrupted write explains it, and then always."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A member that runs in a thread of its own, so that a test can block."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The synchronous client: calls from threads, locks, watches, forked children, and the end of programs."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import subprocess

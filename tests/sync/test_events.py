@@ -1,7 +1,5 @@
 """Leaderships, changes of the state, and jobs of elected clients, in programs without an event loop."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

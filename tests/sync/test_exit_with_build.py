@@ -1,7 +1,5 @@
 """A program with a build that exits without closing its replica."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """How the background thread learns that a `with` block has ended."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

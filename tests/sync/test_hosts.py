@@ -1,7 +1,5 @@
 """`oarlock.sync` in programs that change Python: gevent, uWSGI, multiprocessing, freezegun."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

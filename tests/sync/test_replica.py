@@ -1,7 +1,5 @@
 """The synchronous replica: requests from threads, forked children, and the end of a program."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import subprocess

@@ -1,7 +1,5 @@
 """An exception from a signal handler, which can come at any instruction, leaves no lock held."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import sys

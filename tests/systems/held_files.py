@@ -1,7 +1,5 @@
 """Tests that only Windows can run: what happens while a file is open elsewhere."""
 
-from __future__ import annotations
-
 import _winapi
 import asyncio
 import ctypes

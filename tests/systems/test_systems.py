@@ -1,7 +1,5 @@
 """What can be checked about macOS and Windows on any Unix. `make wine` runs a real Windows Python."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ The tests in `windows_trial.txt` take less than three minutes. `RELEASE=1` runs 
 instead, as the workflow's job for real Windows does, and clients against members on Linux that require TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

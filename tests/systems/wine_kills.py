@@ -4,8 +4,6 @@
 kind of class runs in both kinds of cluster, with 30 kills each.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Accepting TLS connections from badly behaved clients: limited time and memory, and one log line each."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """TLS contexts: which certificates are accepted, errors for unusable files, and renewal."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 import subprocess

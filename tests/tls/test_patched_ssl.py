@@ -1,7 +1,5 @@
 """Only the configured authority is trusted, whatever has patched `ssl`, and whenever."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Certificates, keys and revocation lists in files as people save them."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import re

@@ -1,7 +1,5 @@
 """Revocation lists are used as in etcd: by serial number, whoever has signed them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

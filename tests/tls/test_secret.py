@@ -1,7 +1,5 @@
 """The checks of a secret, and the certificates that are derived from it."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import traceback

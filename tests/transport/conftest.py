@@ -1,7 +1,5 @@
 """A fixture with a port that refuses connections."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

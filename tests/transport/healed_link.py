@@ -5,8 +5,6 @@ This checks that a new connection is made, and prints the seconds from the repai
 --map-root-user --net``: it needs no special rights on the machine, and reaches no other network.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

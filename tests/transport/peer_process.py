@@ -3,8 +3,6 @@
 It prints the port on which it listens, and then the term of every message that it receives, one per line.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from random import Random

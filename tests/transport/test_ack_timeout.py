@@ -1,7 +1,5 @@
 """Links that silently drop all packets for a while."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

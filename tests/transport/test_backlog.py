@@ -1,7 +1,5 @@
 """TCP between two members when one direction is slow: a proxy passes on only what the test allows."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """In-process channels: the transport contract, and the limit of their queues."""
 
-from __future__ import annotations
-
 from oarlock.raft.messages import Propose
 from oarlock.raft.types import Member
 from oarlock.testing.transport_suite import GROUP, Inbox, TransportSuite, probe

@@ -1,7 +1,5 @@
 """Hostile peers: whatever they send is answered or ends the connection, and members are still served."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A new server asks a member for its identity."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Detecting that a peer's process is gone: reported at once, and never when it only might be."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Round-trip times are measured on the connection for messages, and peers cannot abuse that."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Snapshots over TCP: limits, progress, interrupted transfers and badly behaved peers."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """TCP between members on the loopback interface: the contract, settings, and peers that leave and return."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

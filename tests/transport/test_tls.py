@@ -1,7 +1,5 @@
 """Members over TLS: the same contract, and clear errors on both sides for peers that are refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

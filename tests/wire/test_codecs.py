@@ -1,7 +1,5 @@
 """Messages and log batches as bytes. Invalid bytes raise nothing but `WireError`."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 import msgspec

@@ -1,7 +1,5 @@
 """Frames in a stream that arrives in arbitrary pieces, intact or damaged."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

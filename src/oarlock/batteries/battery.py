@@ -1,7 +1,5 @@
 """The base class of the replicated collections, which enforces their capacity."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar

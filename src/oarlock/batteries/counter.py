@@ -1,7 +1,5 @@
 """`Counter`: replicated integer counters, one for each key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, MutableMapping
 from heapq import nlargest
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """`Dict`: a replicated dictionary."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, MutableMapping
 from typing import Any, Generic, TypeVar
 

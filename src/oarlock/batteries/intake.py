@@ -5,8 +5,6 @@ When many delays end together, many tasks expire, or the dead letters are retrie
 queue only updates them, a few at a time, when one of them is next in line.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """`List`: a replicated list."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from typing import Any, Generic, TypeVar

@@ -1,7 +1,5 @@
 """`Locks`: named locks, with leases and fencing tokens."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import msgspec

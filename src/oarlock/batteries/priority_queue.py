@@ -1,7 +1,5 @@
 """`PriorityQueue`: a queue whose most urgent item is handed out first."""
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 from oarlock.batteries.queue import Queue

@@ -1,7 +1,5 @@
 """`Queue`: hands each item to a worker, and to another worker if the first does not finish in time."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """`Set`: a replicated set."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Generic, TypeVar
 

@@ -10,8 +10,6 @@ Reading order: `clusters` and `settings`; `transport` and `channel`, with `publi
 `chords`; `beat`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily

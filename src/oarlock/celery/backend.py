@@ -1,7 +1,5 @@
 """`Backend`: Celery's result backend, which `result_backend = "oarlock://"` selects."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -6,8 +6,6 @@ and sends its task. Otherwise, a run is claimed with a compare-and-swap before i
 scheduler that has not yet noticed the loss of the lock cannot repeat a run.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

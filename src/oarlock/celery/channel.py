@@ -1,7 +1,5 @@
 """`Channel`: the methods of AMQP, which kombu calls to declare, publish, consume and acknowledge."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

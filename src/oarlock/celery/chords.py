@@ -4,8 +4,6 @@ Every part that finds its chord complete tries to finish it, under a lock. If th
 still complete when its task is redelivered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import count, islice

@@ -1,7 +1,5 @@
 """Finds the client for an `oarlock://` URL, and decides how long its calls wait in an outage."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

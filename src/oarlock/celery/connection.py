@@ -1,7 +1,5 @@
 """`Connection`: passes what an `Inbox` has received to the callbacks of one kombu connection."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

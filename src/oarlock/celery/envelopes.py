@@ -1,7 +1,5 @@
 """How a kombu message is stored: as plain data, which members never interpret and operators can read."""
 
-from __future__ import annotations
-
 import time
 from datetime import datetime
 from heapq import heappop, heappush

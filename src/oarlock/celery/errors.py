@@ -1,7 +1,5 @@
 """Translates Oarlock's errors into those on which kombu acts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

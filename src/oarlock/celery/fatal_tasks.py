@@ -5,8 +5,6 @@ its process would therefore kill each new worker first. It cannot be told apart 
 prefetched with it, so none of them is given up: they all wait, for different times, while the others run.
 """
 
-from __future__ import annotations
-
 from zlib import crc32
 
 from oarlock.celery.envelopes import Delivery, Envelope

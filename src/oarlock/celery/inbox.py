@@ -5,8 +5,6 @@ from it, and keeps trying in an outage: Celery would answer an error by reconnec
 that are still running to their queues.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

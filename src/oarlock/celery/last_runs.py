@@ -1,7 +1,5 @@
 """The records in which schedulers keep the last run of each periodic task. They are a stored format."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import msgspec

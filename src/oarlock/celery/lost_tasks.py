@@ -4,8 +4,6 @@ Celery has no hook that can stop a task without settling it, so each request get
 methods. They refer to the request weakly, because a cycle would keep its arguments in memory.
 """
 
-from __future__ import annotations
-
 import logging
 import weakref
 from functools import partial

@@ -5,8 +5,6 @@ belongs to one process, such as those for control commands, replies and events: 
 exchange's channel, and so ends with the lease of that process.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

@@ -3,8 +3,6 @@
 A warning names a setting, but never its value, which may be a password.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Makes the record of a task's state fit into a command, by leaving out what is not its return value."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

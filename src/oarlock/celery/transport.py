@@ -1,7 +1,5 @@
 """`Transport`: the kombu transport, through which Celery uses ready members as its broker."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

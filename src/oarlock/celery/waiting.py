@@ -1,7 +1,5 @@
 """Waits for the results of tasks with a watch on their keys."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterable, Iterator

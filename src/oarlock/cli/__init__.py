@@ -10,8 +10,6 @@ exit codes instead: see `oarlock.cli.failure`.
 
 # ruff: noqa: E402
 
-from __future__ import annotations
-
 from oarlock.cli.first_process import end_on_sigterm
 
 end_on_sigterm()  # This cannot wait for `main`, because the imports below take a while.

@@ -4,8 +4,6 @@ Commands that also exist in etcdctl use etcdctl's exit codes, so that scripts wr
 change. Exit code 0 means success. Exit code 1 means any failure that has no code of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Lets SIGTERM end a command that is the first process of a container."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

@@ -6,8 +6,6 @@ is repeated, the last value wins. Numbers may have Go's syntax (`0x1f`), and IDs
 With `--debug`, a command first prints the settings in effect.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Command-line options that several commands share, including etcdctl's global options."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterator

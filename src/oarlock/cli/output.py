@@ -6,8 +6,6 @@
 renders that format itself.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import sys

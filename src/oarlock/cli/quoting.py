@@ -1,7 +1,5 @@
 """Quotes and unquotes byte strings in Go's `%q` syntax, and splits lines into words, as etcdctl does."""
 
-from __future__ import annotations
-
 import re
 import sys
 

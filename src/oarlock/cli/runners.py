@@ -1,7 +1,5 @@
 """Runs a command's coroutine, and the programs that users pass to `oarlock lock` and `oarlock watch`."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress

@@ -1,7 +1,5 @@
 """Reads lines and passwords from standard input, and parses lines that contain a command."""
 
-from __future__ import annotations
-
 import codecs
 import copy
 import sys

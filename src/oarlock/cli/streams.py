@@ -5,8 +5,6 @@ too, but errors in writing to standard error are ignored. Keys, values and names
 characters are escaped on a terminal. Files and pipes receive the bytes unchanged.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import select

@@ -15,8 +15,6 @@
 log in again when the client's token has expired.
 """
 
-from __future__ import annotations
-
 from typing import Literal, Unpack
 
 from oarlock.client.calls import Calls

@@ -4,8 +4,6 @@ The first attempt goes to the current endpoint. If an attempt fails, `retry.clas
 at the next endpoint. Each time that all endpoints have failed, the client backs off exponentially.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl as tls
 import weakref

@@ -4,8 +4,6 @@ The methods are grouped into one module per API area: `keys`, `txn`, `watch`, `l
 `cluster`, `auth`, `maintenance`.
 """
 
-from __future__ import annotations
-
 from oarlock.client.auth import Auth
 from oarlock.client.cluster import Cluster
 from oarlock.client.election import Elections

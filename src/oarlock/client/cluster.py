@@ -1,7 +1,5 @@
 """Cluster membership and leadership transfer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ its `Connections`, and the client's `Pool` only has weak references to them. The
 shuts down, or when the client is closed or dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl as tls

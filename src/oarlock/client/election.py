@@ -13,8 +13,6 @@ An election is a lock (see `oarlock.client.lock`) whose holder publishes a value
 package `concurrency` or `etcdctl elect` can participate in the same elections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable

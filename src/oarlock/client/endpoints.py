@@ -1,7 +1,5 @@
 """Parses endpoints, and connects to each endpoint on demand."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl as tls
 from collections.abc import Sequence

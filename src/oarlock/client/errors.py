@@ -1,7 +1,5 @@
 """Exceptions specific to watches and leases."""
 
-from __future__ import annotations
-
 from oarlock.errors import Lost, OarlockError
 
 

@@ -1,7 +1,5 @@
 """Keys and values: put, get, delete and compact, with their options."""
 
-from __future__ import annotations
-
 from typing import Any, Literal, TypedDict, Unpack
 
 from oarlock.client.calls import Calls

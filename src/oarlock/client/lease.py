@@ -11,8 +11,6 @@ revoked and the key deleted. If the lease cannot be renewed in time, the block i
 `await` and raises `LeaseLost`. Code that depends on a lease therefore stops when the lease is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Coroutine

@@ -19,8 +19,6 @@ protects. Each new holder has a higher token, so the resource can reject any tok
 has seen.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

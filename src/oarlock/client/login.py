@@ -1,7 +1,5 @@
 """Fetches an auth token on first use, and fetches a new one whenever the server rejects the current token."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

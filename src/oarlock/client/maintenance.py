@@ -4,8 +4,6 @@ Most maintenance calls apply only to the member that receives the call. To targe
 client with one endpoint.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """The results of the client's calls, as immutable values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

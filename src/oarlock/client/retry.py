@@ -7,8 +7,6 @@ Retrying a write whose outcome is unknown could overwrite another client's later
 raises `OutcomeUnknown` for such a write, and the caller decides what to do.
 """
 
-from __future__ import annotations
-
 import enum
 
 from oarlock.rpc.grpc import RpcError, StatusCode

@@ -1,7 +1,5 @@
 """Fetches a member's HTTP pages, such as `/status`, which need no leader and no login."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -14,8 +14,6 @@
 Transactions can be nested: see `txn.nested`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Unpack
 

@@ -17,8 +17,6 @@ saw. The watch also checks that the cluster's MVCC history contains the last eve
 event's revision has been compacted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable

@@ -9,8 +9,6 @@ Reading order: `records` and `store`, which say what the cluster holds; `declare
 `worker`, `keeper` and `runner`, which are the three kinds of process of a worker.
 """
 
-from __future__ import annotations
-
 from oarlock.django.backend import TaskBackend
 
 __all__ = ["TaskBackend"]

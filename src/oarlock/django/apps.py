@@ -1,7 +1,5 @@
 """The Django app that provides the management command, and keeps tokens off the debug page."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

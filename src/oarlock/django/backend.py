@@ -1,7 +1,5 @@
 """`TaskBackend`: enqueues tasks, and reads their results."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Finds the task that a name from the cluster stands for, and never anything else."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from annotationlib import Format

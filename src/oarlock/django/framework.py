@@ -1,7 +1,5 @@
 """The names of the tasks framework, from Django or from the backport `django-tasks`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from importlib import import_module
 

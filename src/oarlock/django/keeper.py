@@ -5,8 +5,6 @@ has threads, and a child would inherit the locks that they hold. A keeper is for
 start, has none of its own, and runs no task that could block it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

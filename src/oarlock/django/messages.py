@@ -1,7 +1,5 @@
 """What the processes of a worker send to each other. Each request gets one reply."""
 
-from __future__ import annotations
-
 from multiprocessing.connection import Connection
 
 import msgspec

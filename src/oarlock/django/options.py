@@ -1,7 +1,5 @@
 """`Options`: the `OPTIONS` of a backend in the setting `TASKS`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from datetime import timedelta

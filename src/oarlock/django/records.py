@@ -4,8 +4,6 @@ These are stored formats, so a field keeps its name, and a new field needs a def
 1970. Arguments and return values are JSON.
 """
 
-from __future__ import annotations
-
 import json
 import traceback
 from typing import Literal, Self

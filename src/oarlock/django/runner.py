@@ -1,7 +1,5 @@
 """`Runner`: the process that runs tasks and the receivers of their signals, one at a time."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import suppress

@@ -5,8 +5,6 @@ and a full budget for results cannot stop it. One transaction then replaces the 
 with a short record in the overflow.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import time

@@ -4,8 +4,6 @@ The main thread waits for jobs. Each keeper has a thread, which sees one job thr
 in this process, so none can keep it from renewing the lease.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -4,8 +4,6 @@ Reading order: `machine`, `application` (creates the application, and runs each 
 `engines` (connects its engine to the state machine), `listeners` and `migrations`.
 """
 
-from __future__ import annotations
-
 try:
     import flask_sqlalchemy as _flask_sqlalchemy  # noqa: F401
 except ImportError as error:

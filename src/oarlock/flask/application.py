@@ -1,7 +1,5 @@
 """`Application`: the Flask application of one state machine, in whose context its methods run."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import threading

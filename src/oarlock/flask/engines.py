@@ -3,8 +3,6 @@
 Only the pool is replaced. Whatever cannot take effect on the state machine's connection is refused.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from functools import partial

@@ -5,8 +5,6 @@ member's call, there often is an `app = create_app()`. In the methods of a state
 other calls do nothing. SQLAlchemy has no public list of listeners, so this reads its registry.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`FlaskMachine`: the base class for state machines that use Flask-SQLAlchemy."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs Flask-Migrate's revisions without `env.py`, whose `fileConfig` would close the log's handlers."""
 
-from __future__ import annotations
-
 import inspect
 import threading
 from argparse import Namespace

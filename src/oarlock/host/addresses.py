@@ -1,7 +1,5 @@
 """Parse peer URLs: ``http://host:port`` and ``https://host:port``, as etcd writes them."""
 
-from __future__ import annotations
-
 import ssl
 from ipaddress import ip_address
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ message takes such words from `wording()` when it is made. The choice holds for 
 ready member has a process to itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -5,8 +5,6 @@ gevent hub, and it reads while it writes. A signal handler may raise any excepti
 even an `OSError`. That exception propagates, and the stream must not be used again.
 """
 
-from __future__ import annotations
-
 import _socket
 import select
 import ssl

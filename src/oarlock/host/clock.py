@@ -5,8 +5,6 @@ decades. A member that relied on the patched clock would expire all locks when t
 would stop expiring locks when it jumps back.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Opens a TCP connection to one of the addresses of a host, with the head starts of RFC 8305."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

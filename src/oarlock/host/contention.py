@@ -1,7 +1,5 @@
 """Tells a thread that waits for the GIL from one that is blocked or busy itself."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -1,7 +1,5 @@
 """How many cores this process can use."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator

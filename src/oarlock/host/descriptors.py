@@ -1,7 +1,5 @@
 """Raises the limit on file descriptors, keeps some in reserve, and waits when none is available."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

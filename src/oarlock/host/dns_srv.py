@@ -3,8 +3,6 @@
 The standard library resolves only addresses, so this module needs dnspython, which is imported on first use.
 """
 
-from __future__ import annotations
-
 import re
 
 from oarlock.errors import NotAvailable, UsageError

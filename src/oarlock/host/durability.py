@@ -1,7 +1,5 @@
 """Makes files and their names durable, also on macOS, where fsync leaves data in the disk's cache."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Escapes untrusted text, so that it cannot control a terminal or forge a log line or table row."""
 
-from __future__ import annotations
-
 import json
 import re
 

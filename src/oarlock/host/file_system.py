@@ -1,7 +1,5 @@
 """Find out what kind of file system a directory is on."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

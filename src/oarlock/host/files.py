@@ -5,8 +5,6 @@ for a moment, so the functions here try again for `HELD_SECONDS`, and then raise
 they raise it at once, and the caller either does without the change or repeats it with `once_released`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

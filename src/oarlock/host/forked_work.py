@@ -6,8 +6,6 @@ parent therefore watches its progress. Only a last, empty message shows that the
 status does not count, because the application may collect it first, or ignore `SIGCHLD`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

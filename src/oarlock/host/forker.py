@@ -5,8 +5,6 @@ parent's file locks. The forker's children get the program as it was at the spli
 with the parent, also after `kill -9`.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

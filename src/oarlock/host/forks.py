@@ -6,8 +6,6 @@ the member cannot restart. The surviving child also keeps the peer connections o
 not detect the failure.
 """
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Protocol
 

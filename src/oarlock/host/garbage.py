@@ -6,8 +6,6 @@ request. Only the young generations are collected, so the pause does not grow wi
 exception is free-threaded Python, whose collector has no generations.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque

@@ -1,7 +1,5 @@
 """Finds the Python executable for this process, even if Python is embedded in a server such as uWSGI."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ while it connects (python/cpython#93821). The member would keep running, but nob
 loop, connections are accepted here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

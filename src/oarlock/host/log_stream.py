@@ -1,7 +1,5 @@
 """A stream for log output that never blocks its writers for long, even if the reader has stalled."""
 
-from __future__ import annotations
-
 import io
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Logging for a member's process: one line per event on standard error."""
 
-from __future__ import annotations
-
 import atexit
 import logging
 import sys

@@ -6,8 +6,6 @@ own thread, and callers share the lookup of a name that is in progress: a dead n
 often it is tried.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Tunes glibc's malloc to keep freed memory for reuse, and to give it back after a large deletion."""
 
-from __future__ import annotations
-
 _OPTIONS = {
     -1: 32 << 20,  # M_TRIM_THRESHOLD: bytes of free memory that an arena keeps
     -3: 16 << 20,  # M_MMAP_THRESHOLD: allocations of this size or more use mmap

@@ -1,7 +1,5 @@
 """How much memory this process has, and how much more it can get, on Linux."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ the GIL held, and gRPC's may abort the child. Python's own threads can only make
 `oarlock.host.forked_work` notices.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import suppress

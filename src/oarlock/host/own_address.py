@@ -1,7 +1,5 @@
 """Find the address at which other machines can reach this machine, without sending any packets."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from ipaddress import IPv4Address, IPv6Address

@@ -3,8 +3,6 @@
 The record belongs to the process, because work in any thread can hold the GIL, and so pause every loop.
 """
 
-from __future__ import annotations
-
 import gc
 from bisect import bisect_right
 from collections import defaultdict, deque

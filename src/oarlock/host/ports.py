@@ -5,8 +5,6 @@ or while it restarts. A `PortReservation` reserves a TCP port by binding the UDP
 reservations therefore never pick the same port, even in different processes.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

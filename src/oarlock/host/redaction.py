@@ -1,7 +1,5 @@
 """Hides the secrets in a mistaken setting, because error messages end up in logs and bug reports."""
 
-from __future__ import annotations
-
 import re
 
 _MASK = "***"

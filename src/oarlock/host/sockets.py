@@ -1,7 +1,5 @@
 """Creates TCP sockets that behave on Windows as they do on other systems, and describes their errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

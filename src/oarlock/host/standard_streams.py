@@ -6,8 +6,6 @@ whichever file or socket took descriptor 1. In addition, uvloop aborts the proce
 descriptor 0, 1 or 2.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -6,8 +6,6 @@ datagram to the socket in `NOTIFY_SOCKET`. A failed notification raises no excep
 works without a supervisor.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

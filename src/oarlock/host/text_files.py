@@ -1,7 +1,5 @@
 """Reads the files that users write: configurations, tokens, secrets and certificates."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

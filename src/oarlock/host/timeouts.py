@@ -1,7 +1,5 @@
 """`wait_for`: waits for a limited time, and never loses a result that is ready."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 

@@ -1,7 +1,5 @@
 """Lets Windows import the modules that use `fcntl`, and refuses what cannot work there."""
 
-from __future__ import annotations
-
 from oarlock.errors import UsageError
 
 try:

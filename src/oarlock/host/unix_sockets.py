@@ -3,8 +3,6 @@
 In a (host, port) address, a host that is an absolute path denotes a Unix socket.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

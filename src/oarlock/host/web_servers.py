@@ -5,8 +5,6 @@ started. A start that waits for other processes has to read it too. Replacing th
 change a global setting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

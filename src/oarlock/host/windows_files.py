@@ -4,8 +4,6 @@ Python's own functions do not suffice: nobody can rename or delete a file that t
 neither read at an offset nor open a directory. `docs/internals/storage.md` explains the rules.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

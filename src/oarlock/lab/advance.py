@@ -1,7 +1,5 @@
 """Simulates a cluster for a list of commands. Uses a subprocess if the commands disable a rule of Raft."""
 
-from __future__ import annotations
-
 import atexit
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The lab's simulated clients. Each client sends one request to one member and waits for the response."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -13,8 +13,6 @@ POSITION is the index of a ``story`` event in the run's list of events. ``lines`
 executed lines in ``source``, and ``last`` is the offset of the most recent one.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

@@ -22,8 +22,6 @@ RULE         The name of a rule in `oarlock.lab.rules`.
 This module validates all commands.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

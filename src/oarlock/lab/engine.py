@@ -3,8 +3,6 @@
 To return to an earlier moment, the lab replays the same commands from the start: see `oarlock.lab.world`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oarlock.errors import OarlockError

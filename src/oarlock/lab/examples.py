@@ -3,8 +3,6 @@
 With the rule enabled, the same scenario violates no property.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.lab.lessons import LESSONS

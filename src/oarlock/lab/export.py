@@ -5,8 +5,6 @@ from ``file://`` import other files. Strings in the recorded events cannot injec
 escaped in the JSON.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

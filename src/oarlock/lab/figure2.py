@@ -1,7 +1,5 @@
 """Maps each trace event to the Raft rule that caused it: a rule in the paper's Figure 2, or an extension."""
 
-from __future__ import annotations
-
 from oarlock.raft import trace
 from oarlock.raft.raft import Raft
 from oarlock.raft.reasons import Reason

@@ -1,7 +1,5 @@
 """A simulated member: the production Raft core, a disk that can lose unsynced writes, and a state machine."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Mapping

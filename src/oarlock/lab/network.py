@@ -4,8 +4,6 @@ Each delay depends only on the seed, the link and the message's sequence number 
 additional message on one link does not change the delays on other links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import combinations
 from typing import TYPE_CHECKING, Any

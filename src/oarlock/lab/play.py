@@ -1,7 +1,5 @@
 """Executes the lab's commands on a new simulated cluster, and returns the run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
 

@@ -6,8 +6,6 @@ Both the lab's engine and the simulator use the recorder. The code that drives a
 a core.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ A `Recording` only observes, and does not affect the simulation. To find the `se
 message, the recording compares the message with the messages that were sent on the same link.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from bisect import bisect_left, bisect_right

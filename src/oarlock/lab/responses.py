@@ -5,8 +5,6 @@ as files, and computes runs by calling `answer_to` in the browser. Importing thi
 because it loads the simulator.
 """
 
-from __future__ import annotations
-
 import threading
 from functools import cache
 from typing import Any, Final

@@ -4,8 +4,6 @@ Each `Rule` names the function of the core that implements it, and a source edit
 `oarlock.lab.without` applies the edit in a separate process, for a single run.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.errors import UsageError

@@ -70,8 +70,6 @@ order.
 Programs that read runs must ignore unknown types, fields and keys, because more may be added to format 1.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 FORMAT = 1

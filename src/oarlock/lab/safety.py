@@ -3,8 +3,6 @@
 A property can only be violated after the lab has disabled a rule (`oarlock.lab.rules`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from oarlock.raft import trace

@@ -3,8 +3,6 @@
 `oarlock.lab.commands` checks the commands in a request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Describes a core's trace events in plain sentences, with references to Ongaro's dissertation."""
 
-from __future__ import annotations
-
 from oarlock.raft import trace
 from oarlock.raft.messages import AppendEntriesReply
 from oarlock.raft.quorum import VoteResult, majority, vote_result

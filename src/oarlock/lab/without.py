@@ -1,8 +1,5 @@
 """Disables or replaces a rule of the Raft algorithm by patching the core's code in this process."""
 
-from __future__ import annotations
-import __future__
-
 import inspect
 import linecache
 import textwrap
@@ -67,7 +64,7 @@ def edited(function: Callable[..., object], old: str, new: str, name: str) -> Fu
             f"{function.__qualname__}: bring the edit up to date"
         )
     source, file = source.replace(old, new), f"<{name}>"
-    code = compile(source, file, "exec", flags=__future__.annotations.compiler_flag)
+    code = compile(source, file, "exec")
     # Register the source, so that the result can be edited again and appears in tracebacks.
     linecache.cache[file] = len(source), None, source.splitlines(keepends=True), file
     namespace: dict[str, object] = {}

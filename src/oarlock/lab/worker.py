@@ -5,8 +5,6 @@ arguments of `play_without` as a JSON list, and writes the run as JSON, or ``{"r
 browser, Python runs in a single-threaded web worker, which calls `play_without` directly.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

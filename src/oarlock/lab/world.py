@@ -4,8 +4,6 @@ All randomness derives from a seed, so the same seed and commands give the same 
 milliseconds.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from hashlib import blake2b

@@ -3,8 +3,6 @@
 The implementations are in `member.local`, `shared.access` and `remote.client`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -4,8 +4,6 @@ The listener asks its member for the commands after the last one that it has had
 the member has no queue for each listener, and never waits for one: see `oarlock.library.serving.feed`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

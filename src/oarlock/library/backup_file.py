@@ -1,7 +1,5 @@
 """Backups of a `Replica`: a snapshot in a standalone file."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

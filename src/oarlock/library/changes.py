@@ -10,8 +10,6 @@ Changes are not queued. Each event covers all changes since the previous event. 
 fewer events, builds up no backlog, and never delays the member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Each file is TOML. As written, it is also a valid PEM file for other tools, beca
 around PEM blocks. Oarlock only uses the values, so any tool may write a file again.
 """
 
-from __future__ import annotations
-
 import os
 import tomllib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Explains a timeout by the state of a member's connections to its peers."""
 
-from __future__ import annotations
-
 from oarlock.raft.quorum import agreed
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.runtime import Runtime

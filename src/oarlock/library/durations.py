@@ -1,7 +1,5 @@
 """Durations, which callers give in seconds or as a `timedelta`."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 Duration = float | timedelta

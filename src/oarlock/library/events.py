@@ -10,8 +10,6 @@ Events are not queued. Each one has the member's present view, and says how that
 event. The reader compares the views itself, so the member does no work for it and never waits for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

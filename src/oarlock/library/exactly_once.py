@@ -3,8 +3,6 @@
 This module does no I/O. Whoever runs it passes a clock, and a function that sends the command once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Protocol

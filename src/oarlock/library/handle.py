@@ -1,7 +1,5 @@
 """`ClusterHandle`: the calls that a `Replica` and a `RemoteClient` have in common."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from weakref import WeakValueDictionary

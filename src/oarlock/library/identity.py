@@ -5,8 +5,6 @@ them. Members that are added later get random IDs, so reusing the name of a remo
 ID. After the first start, a member reads its IDs from its data directory.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """`in_thread`: runs the blocking maintenance work of a `Replica` in a worker thread, if one is available."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import Context

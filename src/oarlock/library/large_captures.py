@@ -5,8 +5,6 @@ the member captures it in steps on the event loop, and applies nothing meanwhile
 (`oarlock.machine.snapshots.large_states`). Either way, the result is in memory before any file is written.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

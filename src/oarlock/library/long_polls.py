@@ -1,7 +1,5 @@
 """What a caller and a member both know about waiting for the result of a query to change."""
 
-from __future__ import annotations
-
 import asyncio
 from hashlib import blake2b
 from typing import Any

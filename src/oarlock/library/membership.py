@@ -4,8 +4,6 @@ The core identifies members by ID. The leader decides which changes are allowed:
 `oarlock.raft.reconfiguration`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """`Methods`: looks up the commands and queries of a state machine by the method name in an encoded call."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """`NoState`: the state machine of a `Replica` that is created without one."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from oarlock.errors import IncompatibleCode, Stopped

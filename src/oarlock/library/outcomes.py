@@ -1,7 +1,5 @@
 """The outcomes of calls, as metrics and traces name them. There are few, so that they can be labels."""
 
-from __future__ import annotations
-
 from oarlock.errors import CommandFailed, RequestError, RequestTimeout, UsageError
 from oarlock.machine.values.results import UnreadableResult
 

@@ -1,7 +1,5 @@
 """`Replica`: replicates a state machine. This is the main class of the library."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from os.path import abspath, normpath
@@ -460,7 +458,7 @@ class Replica[M: StateMachine | Machine = StateMachine](ClusterHandle[M]):
         """
         return check_health(self.status)
 
-    def collector(self) -> Collector:
+    def collector(self) -> "Collector":  # noqa: UP037 (`inspect.signature` would evaluate the name)
         """Return the metrics of this member for Prometheus: ``REGISTRY.register(replica.collector())``.
 
         The metrics have the same names and labels as those of an Oarlock server. This method requires the

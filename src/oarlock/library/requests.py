@@ -1,7 +1,5 @@
 """`Requests`: submits commands and queries to a state machine, and provides locks, queues and watches."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from sys import modules

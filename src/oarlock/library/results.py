@@ -5,8 +5,6 @@ without its items, which is quick. Commands cannot change that copy, so it is en
 the event loop runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ On any address other than loopback, traffic is always encrypted, and a client ne
 Token files are read for each connection, so tokens can be rotated without a restart.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 import re

@@ -9,8 +9,6 @@ A session that is idle for longer than its timeout expires. A retry in an expire
 cluster no longer knows whether the command was executed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Detects whether two processes run the same state machine code."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Container, Iterable

@@ -4,8 +4,6 @@ Oarlock never imports OpenTelemetry first: a program that has configured it has 
 in the caller's process, so no message and no entry has a trace's ID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from sys import modules

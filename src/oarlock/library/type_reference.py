@@ -5,8 +5,6 @@ imports the program under another name, as `multiprocessing` does, so the code b
 ``if __name__ == "__main__"`` does not run.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

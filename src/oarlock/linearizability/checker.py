@@ -6,8 +6,6 @@ slow partition cannot hide a violation in another partition. If the step or memo
 violation is found, the verdict is UNDECIDED, which is not a pass.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -15,8 +15,6 @@ A client has one operation in flight at a time. A client starts its next operati
 timeout.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any

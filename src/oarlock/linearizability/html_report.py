@@ -3,8 +3,6 @@
 The page is one file without scripts, fonts or network access.
 """
 
-from __future__ import annotations
-
 from oarlock.linearizability.checker import Partition, Result, Verdict, describe
 from oarlock.linearizability.timeline import escape, near_violation, picture, short
 

@@ -40,8 +40,6 @@ effect, as in `oarlock.linearizability.register`. A write still matters if no cl
 because the write increments the key's version. All unobserved values are replaced by one placeholder.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -9,8 +9,6 @@ stands for a `kv` that the response omitted. A missing revision is 0.
 - cas: (target, expected, value) → (revision, succeeded, kv or NOT_REPORTED)
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -4,8 +4,6 @@ If there is a contradiction, no order of the operations explains the history. Th
 `oarlock.linearizability.kv` lists the checks, and the contradictions that they may miss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from oarlock.linearizability.history import Operation

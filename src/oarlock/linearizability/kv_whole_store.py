@@ -6,8 +6,6 @@ model only for small histories. The per-key model and the whole-store model have
 whole-store model, the store starts empty at revision 1, and the history must contain every write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

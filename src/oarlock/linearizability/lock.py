@@ -16,8 +16,6 @@ effect at any later time, or never.
 The `key` of an operation names the lock. Each lock is checked separately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -21,8 +21,6 @@ States must be hashable and not None. Two states must be equal if and only if no
 distinguish them.
 """
 
-from __future__ import annotations
-
 import enum
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Sequence

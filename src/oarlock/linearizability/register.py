@@ -30,8 +30,6 @@ writes cannot be left out. However, all values that no operation saw or expects 
 placeholder. Writes of the placeholder are interchangeable, so the search tries them only in call order.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any

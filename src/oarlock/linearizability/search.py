@@ -37,8 +37,6 @@ three rules:
 The search is a loop, not a recursion, and can be paused and resumed: `run` takes a number of steps.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Sequence
 from itertools import pairwise

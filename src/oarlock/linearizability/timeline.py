@@ -7,8 +7,6 @@ Time runs to the right, but not to scale. Consecutive calls and returns are draw
 short operations stay visible.
 """
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Python considers 1, 1.0 and True equal, but a key-value store does not.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -17,8 +17,6 @@ annotations and a function's bytecode. `direct_calls` and `fingerprints` detect 
 `lost_commands` how soon they retry.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily

@@ -1,7 +1,5 @@
 """`MachineAdapter`: holds a state, with its sessions, version and locks, and is the `Machine` for it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import copy_context
 from functools import cached_property

@@ -6,8 +6,6 @@ An alias remains if it refers to itself, and in an attribute whose type has a co
 Some annotations cannot be evaluated, because only type checkers import their types.
 """
 
-from __future__ import annotations
-
 import inspect
 import operator
 import re

@@ -4,8 +4,6 @@ Those of `contextlib` assign the `__traceback__` of an exception that passes thr
 frozen dataclass, that fails, and a `FrozenInstanceError` takes its place.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import _AsyncGeneratorContextManager, _GeneratorContextManager
 from functools import wraps

@@ -1,7 +1,5 @@
 """The commands of a user's `Machine`, which are bytes. Both its callers and `BytesBackend` use them."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from oarlock.errors import UsageError

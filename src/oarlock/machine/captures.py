@@ -1,7 +1,5 @@
 """`Captures`: captures the state of an adapter for snapshots and checksums, in the application's context."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import TYPE_CHECKING, cast

@@ -1,7 +1,5 @@
 """`now`: returns the time of the running command, which is the same on every member."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar

@@ -5,8 +5,6 @@ validation before it is appended, the caller gets an exception. Once a call is i
 have executed it, so a member that cannot execute it must stop.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from types import MethodType

@@ -4,8 +4,6 @@ A callback of the event loop inherits the context of whoever has scheduled it. W
 command would round as the caller who happened to begin its batch does, and differently in a replay.
 """
 
-from __future__ import annotations
-
 import decimal
 import inspect
 from collections.abc import Callable

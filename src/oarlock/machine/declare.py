@@ -6,8 +6,6 @@ randomness, set iteration order, or any clock but `oarlock.now`. On SQLite, only
 which may use all of these. A query runs on one member and must not change the state.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime

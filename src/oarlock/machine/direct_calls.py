@@ -4,8 +4,6 @@ A direct call would change the state of one member only. Without a replica, as i
 ordinary methods. Commands may also call each other.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import types

@@ -1,7 +1,5 @@
 """`Dispatcher`: applies log entries, with what all calls share: the clock, the tenure and the sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

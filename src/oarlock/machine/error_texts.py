@@ -3,8 +3,6 @@
 A session caches a command's exception as text. That is replicated state, so it cannot gain a field.
 """
 
-from __future__ import annotations
-
 from oarlock.errors import CommandFailed, with_code
 
 FRAMES = "__oarlock_frames__"

@@ -7,8 +7,6 @@ The top byte of a checksum is a hash of the result's type, or 0 if the command f
 types are not compared, so adding a field to a result type does not count as divergence.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterator
 from contextlib import suppress

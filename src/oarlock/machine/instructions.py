@@ -1,7 +1,5 @@
 """The instructions of a function, in a form that is easy to analyze."""
 
-from __future__ import annotations
-
 import dis
 from bisect import bisect_left
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ Code compares a level only with a rule of this table, as in ``level >= Since.TAG
 rule never changes, because stored logs depend on it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 LEVEL: Final = 5

@@ -5,8 +5,6 @@ It then keeps a copy, because its snapshots copy and encode each item on its own
 an object that is shared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from copy import deepcopy

@@ -8,8 +8,6 @@ not count as losses, except for the command that was running when its leader beg
 unknown, it does count.
 """
 
-from __future__ import annotations
-
 from oarlock.errors import Busy
 
 _FIRST_SHARE, _FIRST_SECONDS_MAX = 1 / 16, 2.0

@@ -1,7 +1,5 @@
 """`Parts`: a state machine composed of other state machines, each with its own snapshot."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The key-value store `oarlock.server.kv` implements the `Machine` interface direc
 implements the interface for a `StateMachine`, whose commands are Python methods.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial

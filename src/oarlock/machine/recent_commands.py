@@ -6,8 +6,6 @@ The indexes here have the cluster's epoch added to them, like the IDs of session
 indexes again, and a listener that resumes would otherwise take other commands for those that it has seen.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 

@@ -4,8 +4,6 @@ The deadlines are ordinary state, and the command is an ordinary entry. So a tim
 the log: `oarlock.library.member.timers` submits its command like any other caller.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from datetime import datetime

@@ -4,8 +4,6 @@ A *topic* is a tuple of arguments, such as a key. A method without a declaration
 that the methods of batteries stay within their battery.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Callable, Hashable, Sequence

@@ -1,7 +1,5 @@
 """`drop_tracebacks`: keeps an exception from holding on to the requests that caused it."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 _LINKED_MAX = 1000

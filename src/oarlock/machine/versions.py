@@ -6,8 +6,6 @@ the same index. The version switch is proposed only once every member's code sup
 cluster switches before its first command.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar

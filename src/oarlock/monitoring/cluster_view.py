@@ -1,7 +1,5 @@
 """`ClusterView`: combines the statuses of the members that respond into one picture of their cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 

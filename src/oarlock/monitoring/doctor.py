@@ -5,8 +5,6 @@ run in the order in which an operator would investigate: reachability and quorum
 votes, uncommitted entries, disks, pauses, membership, and lagging members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from oarlock.host.lookups import HANGS

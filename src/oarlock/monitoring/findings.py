@@ -1,7 +1,5 @@
 """`Finding`: one problem in a diagnosis."""
 
-from __future__ import annotations
-
 import enum
 from functools import partial
 

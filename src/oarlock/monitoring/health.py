@@ -1,7 +1,5 @@
 """Checks whether a member can serve requests, and returns the result as an HTTP body and status code."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple, Protocol
 

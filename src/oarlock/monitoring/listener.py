@@ -4,8 +4,6 @@ The endpoints are read-only, and expose neither commands nor stored values. The 
 queues, so the web pages of other sites are refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Any, Final

@@ -5,8 +5,6 @@ metrics are computed at scrape time from existing state. Metrics that have no et
 ``oarlock_``. Member IDs in labels are hexadecimal, as in etcd.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import get_args

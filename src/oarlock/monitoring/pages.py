@@ -23,8 +23,6 @@ The other endpoints always return 200, with JSON:
 ``?exclude=NAME`` skips the named check, and ``/readyz/NAME`` runs only the named check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 from urllib.parse import parse_qs, urlsplit

@@ -1,7 +1,5 @@
 """Explains the pauses of a member's event loop, in its log and in the findings of `oarlock doctor`."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 

@@ -4,8 +4,6 @@
 the numbers in its text change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from oarlock.monitoring.findings import Finding, critical, info, warning

@@ -1,7 +1,5 @@
 """The finding of `oarlock doctor` about members with different versions of SQLite."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from oarlock.monitoring.cluster_view import ClusterView

@@ -1,7 +1,5 @@
 """Non-blocking writes to the small files of a data directory."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable

@@ -7,8 +7,6 @@ If a log was shipped after it, each replays that first, and they also have to ar
 These functions are pure. `oarlock.node.backup_lobby` acts on them.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The `Lobby` of a member with scheduled backups, which must not bootstrap an empty cluster beside them."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

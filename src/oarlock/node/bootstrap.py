@@ -20,8 +20,6 @@ the required number of confirmations is::
 Any two confirmation quorums overlap in a member with intact data, so no member can be confirmed as new twice.
 A new member needs two confirmations in a cluster of three, and three confirmations in a cluster of five."""
 
-from __future__ import annotations
-
 BOOTSTRAP_INDEX = 1
 """Index of the first entry of a new cluster's log: see `oarlock.raft.bootstrap`."""
 

@@ -13,8 +13,6 @@ them.
 These functions are pure. `oarlock.node.lobby` acts on them, and `tests/model/discovery.py` explores them.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

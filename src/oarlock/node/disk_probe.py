@@ -1,7 +1,5 @@
 """Writes to the disk of an idle member now and then, because only a write shows that a disk hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import AsyncExitStack, suppress

@@ -1,7 +1,5 @@
 """Applies `--force-new-cluster` when a member starts: see `oarlock.node.force_new_cluster`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -21,8 +21,6 @@ FORCED.
 new IDENTITY also marks the recovery as incomplete, so that the next start can finish the recovery.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -6,8 +6,6 @@ recovery records the former peers in the file FORMER, and the member keeps askin
 A conflict is only reported, like any other: see `oarlock.node.history`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The leader watches the other members, and makes one of the changes of `oarlock.node.planning` at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -11,8 +11,6 @@ High-water marks are not persisted, so a stale directory goes undetected if ever
 meantime.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

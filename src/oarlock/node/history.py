@@ -15,8 +15,6 @@ Release 0.1 updates neither HISTORY nor LANDMARKS. Both files therefore contain 
 ID, and a file is ignored if those IDs are out of date.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_left

@@ -4,8 +4,6 @@ The components are opened in this order: data directory lock, history ID, transp
 and log, runtime, background tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ It listens before it asks to be added, so a cluster never records an address who
 tells the others that it has no data, which is the evidence that `oarlock.node.discovery` needs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

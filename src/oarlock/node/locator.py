@@ -7,8 +7,6 @@ questions. Its peers then also dial the new address, and it has the leader recor
 An address is only a hint where to dial. Each connection still has to pass `oarlock.node.vetting`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection

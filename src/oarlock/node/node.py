@@ -6,8 +6,6 @@ the correct volume in the meantime. The old data is moved into quarantine only a
 the member's new ID. A member without a disk loses its data at every restart, and takes the same steps.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -5,8 +5,6 @@ exited or is stopping too, so a full stop is quick. If all members that answer a
 others only if they are enough for a majority.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -8,8 +8,6 @@ An eviction differs from a removal in that the configuration does not remember t
 votes and its log, so the leader can add it again under that ID when it calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The inputs of a `Node`: settings, an environment, and an application."""
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Runs a member as a process, from startup to exit: for `oarlock serve` and `oarlock replica serve`."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

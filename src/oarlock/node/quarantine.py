@@ -6,8 +6,6 @@ data is therefore moved to `quarantine/NAME` in the data directory. Each such su
 use. The file QUARANTINE in each subdirectory records why the data was moved there, and where its log ends.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 from collections.abc import Iterator

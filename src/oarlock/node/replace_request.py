@@ -1,7 +1,5 @@
 """`oarlock member replace`: records an operator's request to replace a stopped member."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from pathlib import Path
 

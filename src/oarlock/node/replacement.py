@@ -6,8 +6,6 @@ idempotent, whichever member handles it. `oarlock.node.quarantine` explains what
 data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -8,8 +8,6 @@ The files are built in a subdirectory of the data directory, and moved into plac
 IDENTITY is moved last, so that a member never starts from a partial restore.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress

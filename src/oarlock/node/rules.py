@@ -4,8 +4,6 @@
 rules, and the model check in `tests/model` explores them exhaustively.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection, Iterable
 from itertools import groupby, pairwise

@@ -10,8 +10,6 @@ Those never promote themselves. Neither does a member that was a voter and has b
 `bootstrap_expect`, every learner does, because the cluster then keeps up its number of voters by itself.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from pathlib import Path

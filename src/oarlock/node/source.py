@@ -1,7 +1,5 @@
 """The file SOURCE, which tells a member's application that its cluster was restored or recovered."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

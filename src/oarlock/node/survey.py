@@ -4,8 +4,6 @@ The question is a join request that names no member, so it is rejected and chang
 and the rejection carry a `Presence`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterable

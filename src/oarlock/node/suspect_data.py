@@ -6,8 +6,6 @@ term from this member. At each start, the member checks whether the recorded los
 that lists them may be lost, and the settings may be out of date.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

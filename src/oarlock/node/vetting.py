@@ -16,8 +16,6 @@ A member that must not use its data fails with `DataLost`. The failed member can
 a new ID.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

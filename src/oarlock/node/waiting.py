@@ -1,7 +1,5 @@
 """Logs what a starting member waits for, without flooding its terminal."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

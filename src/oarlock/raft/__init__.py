@@ -44,8 +44,6 @@ dispatches each message to the right module. An extension may run before or afte
 example, holds a pre-vote before it starts an election.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily

@@ -5,8 +5,6 @@ committed, an unwatched follower applies entries once per `Config.unwatched_inte
 the leader that it is unwatched: see `send_policy`. Safety does not depend on this module.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

@@ -17,8 +17,6 @@ A leader thus survives any link, even if only its own is slow and another member
 cannot tell that from where it is, so if its commits stay slow, it lets another member try (`SlowCommits`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

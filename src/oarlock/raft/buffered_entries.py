@@ -18,8 +18,6 @@ commit. If a restart loses the buffer, the next heartbeat reveals the loss, and 
 snapshot.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

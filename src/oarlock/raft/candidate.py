@@ -1,7 +1,5 @@
 """The candidate role: request votes and count them (dissertation 3.4)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -15,8 +15,6 @@ could be ahead of a later timestamp, and shorten a lease that began there. For a
 idle leader also logs the time: see `Config.clock_interval`.
 """
 
-from __future__ import annotations
-
 from oarlock.raft.types import Milliseconds
 
 

@@ -1,7 +1,5 @@
 """The settings of the consensus core, with units and defaults."""
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.errors import UsageError

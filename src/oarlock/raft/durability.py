@@ -11,8 +11,6 @@ and `Raft.send_after_stored`.
       durable                    │  being written  │   part of the next write
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 

@@ -11,8 +11,6 @@ shortened too, unless lease reads are enabled. An early campaign is harmless, be
 leader reject the PreVote.
 """
 
-from __future__ import annotations
-
 import math
 from random import Random
 

@@ -1,7 +1,5 @@
 """The follower role: store the leader's entries and acknowledge what is durable (dissertation 3.5)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock.errors import WireError

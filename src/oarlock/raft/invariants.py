@@ -17,8 +17,6 @@ members (one leader per term, log matching, state machine safety) are checked by
 `tests/raft/checkers.py`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock.errors import InvariantViolated

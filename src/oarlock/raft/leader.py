@@ -4,8 +4,6 @@ Handlers for proposals, replies, reads and heartbeats send no AppendEntries them
 once per Ready, and batches all updates since the previous Ready into one message per follower.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The state that only a leader has, from its election until it steps down."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ Compacted entries were applied. A follower that still needs compacted entries ge
 5.1).
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from collections.abc import Sequence

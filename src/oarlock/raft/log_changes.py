@@ -4,8 +4,6 @@ The log determines the current configuration, the cluster time and the pending w
 through this module, which keeps the log and its derived state consistent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -19,8 +19,6 @@ unaware of the other's change. The two new configurations could then have majori
 An entry committed in the current term proves that no other change is pending.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec

@@ -8,8 +8,6 @@ and `ChangeMembership` may be duplicated.
 The field order defines the wire format: new fields are only added at the end, with a default.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.raft.types import (

@@ -1,7 +1,5 @@
 """Collects the core's output until the driver takes it as a `Ready`."""
 
-from __future__ import annotations
-
 from oarlock.raft.messages import ChangeMembershipReply, InstallSnapshot, Message, ProposeReply
 from oarlock.raft.ready import Ready
 from oarlock.raft.types import Entry, HardState, ReadState, Snapshot

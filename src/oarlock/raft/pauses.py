@@ -13,8 +13,6 @@ campaigning, voting and stepping down. It never grants a lease, confirms a read 
 a wrong report costs time, but not safety.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

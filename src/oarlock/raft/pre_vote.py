@@ -4,8 +4,6 @@ Before a member increments its term, it checks that it could win the election (d
 are in contact with a leader reject both pre-votes and votes (4.2.3).
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

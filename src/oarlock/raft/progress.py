@@ -12,8 +12,6 @@
     SNAPSHOT    the log no longer has what the follower needs: it gets a snapshot
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import deque

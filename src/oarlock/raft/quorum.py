@@ -4,8 +4,6 @@ In joint consensus (dissertation 4.3), agreement needs a majority of the new *an
 Each function therefore evaluates both groups of voters, and returns only what both have agreed to.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping, Sequence
 

@@ -8,8 +8,6 @@ Most of the state is in separate objects: `log`, `durable`, `configurations`, `c
 `timer`. The leader's volatile state is in `leading`.
 """
 
-from __future__ import annotations
-
 import math
 import random as random_module
 from collections import deque

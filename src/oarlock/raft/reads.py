@@ -17,8 +17,6 @@ drift. The target of a leadership transfer can be elected even during a lease. A
 TimeoutNow therefore uses no leases for the rest of its term.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock.errors import Busy, NotLeader

@@ -26,8 +26,6 @@ restart, replies to earlier requests may still arrive. The driver must therefore
 earlier read, batch or change.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.raft.messages import ChangeMembershipReply, InstallSnapshot, Message, ProposeReply

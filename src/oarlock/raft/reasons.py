@@ -1,7 +1,5 @@
 """The reasons in trace events, each with its human-readable text."""
 
-from __future__ import annotations
-
 import enum
 
 

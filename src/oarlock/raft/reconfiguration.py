@@ -5,8 +5,6 @@ previous one is committed, never earlier (dissertation 4.1, 4.3). The next step 
 the configuration in the log, so a new leader continues where the previous one stopped.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The leader's side of AppendEntries: send entries, and backtrack after a rejection (dissertation 3.5)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock.errors import InvariantViolated

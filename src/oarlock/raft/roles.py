@@ -1,7 +1,5 @@
 """The roles that a member can have, and the transitions between them."""
 
-from __future__ import annotations
-
 import enum
 
 

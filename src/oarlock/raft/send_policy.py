@@ -9,8 +9,6 @@ Messages to a follower are never delayed while clients of that follower are wait
 not depend on this module.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

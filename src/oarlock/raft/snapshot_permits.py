@@ -7,8 +7,6 @@ memory, so a new leader starts without any. Safety does not depend on the limit 
 a permit is harmless.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock.raft.leader_state import leading_of, responsive

@@ -24,8 +24,6 @@ member) therefore provides no snapshot. If the leader's own state may be corrupt
 a follower's snapshot before falling back to its own.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

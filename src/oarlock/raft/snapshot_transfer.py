@@ -1,7 +1,5 @@
 """A leader's state for bringing one follower up to date with a snapshot."""
 
-from __future__ import annotations
-
 import math
 
 from oarlock.raft.messages import InstallSnapshotReply

@@ -14,8 +14,6 @@ consistent with the snapshots:
   log. A log that has the snapshot's last entry also has all earlier entries, and is kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

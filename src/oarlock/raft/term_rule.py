@@ -4,8 +4,6 @@ Terms are Raft's logical clock. A member that sees a later term adopts it and be
 with an earlier term is rejected, and the reply carries the current term.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock.raft import pre_vote, votes

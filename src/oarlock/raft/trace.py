@@ -4,8 +4,6 @@
 these events.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.raft.messages import Message

@@ -17,8 +17,6 @@ New commands are delayed until the leadership transfer ends. Local commands wait
 aborted. If the transfer succeeds, the leader rejects the held commands, and their senders retry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 

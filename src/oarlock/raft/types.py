@@ -5,8 +5,6 @@ encode them without conversion. New fields are only added at the end, with a def
 can read what an older one wrote.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The RequestVote handler, which is the same in every role (dissertation 3.4, 3.6.1)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock.raft import trace

@@ -1,7 +1,5 @@
 """How the ports of a ready member follow from each other."""
 
-from __future__ import annotations
-
 from oarlock.host.addresses import Address, parse_peer_url
 
 PORT_STEP = 100

@@ -1,7 +1,5 @@
 """Creates, extends and renews the directory with a cluster's files. `library.config_files` reads them."""
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -1,7 +1,5 @@
 """What the command line and the dashboard share when they read named structures."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`ReadyMember`: runs a `Replica` from a member's file, and starts a new one if its data is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Adds and removes ready members, in the cluster and in its files. An interrupted change can be repeated."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from contextlib import suppress

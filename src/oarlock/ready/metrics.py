@@ -1,7 +1,5 @@
 """The metrics of a ready member's limits, queues, locks, certificate and file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import nlargest
 

@@ -1,7 +1,5 @@
 """`OwnFile`: the file of a running member, which takes effect only in versions that work."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

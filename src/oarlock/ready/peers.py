@@ -1,7 +1,5 @@
 """Keeps the peers in a member's file current, so that the file is all that a wiped member needs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Keeps an outdated file from bringing back a token that was revoked, or a member that was removed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from itertools import pairwise, product

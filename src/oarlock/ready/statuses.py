@@ -1,7 +1,5 @@
 """Fetches each member's status from its client port, which works without a quorum."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Explains why a queue makes no progress, or a structure refuses writes, from its `Summary`."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Literal, NamedTuple

@@ -1,7 +1,5 @@
 """`TieBreaker`: runs the member of `oarlock replica tie-breaker`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any, cast

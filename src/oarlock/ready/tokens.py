@@ -1,7 +1,5 @@
 """`Tokens`: compares the tokens of members and of files, which a rotation can leave unequal."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import NamedTuple
 

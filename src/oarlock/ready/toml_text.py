@@ -1,7 +1,5 @@
 """Writes the keys of a TOML file, and changes some of them without touching the rest of its text."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """`Upkeep`: watches a ready member's file and limits in the background, and reports on them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Measures a ready member's structures against their limits, for its status and its log."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

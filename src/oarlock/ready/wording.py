@@ -1,7 +1,5 @@
 """Formats counts, sizes, durations and values for the sentences that operators read."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

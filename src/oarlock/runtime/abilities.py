@@ -3,8 +3,6 @@
 No field has a default, so whoever wraps a state machine has to decide on each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Self

@@ -11,8 +11,6 @@ has moved, or is a copy. It then uses only the addresses in the settings, until 
 move. In either case, it also dials the addresses at which `oarlock.node.locator` has found its peers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence

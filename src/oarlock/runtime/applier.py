@@ -15,8 +15,6 @@ follows membership changes. If entries arrive faster than snapshots can replace 
 leader, as a slow follower does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

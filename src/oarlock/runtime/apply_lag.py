@@ -5,8 +5,6 @@ applies it, and could not serve as the leader in between. Followers report their
 verdict, because they cannot know what they have missed. Only transfers depend on this, and no election does.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 

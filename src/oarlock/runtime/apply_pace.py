@@ -4,8 +4,6 @@ Commands run on the event loop, and nothing can overtake one that is logged. So 
 *slices*, and a member keeps only a short *window* of them pending. Safety does not depend on this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oarlock.machine.execution.on_leader.executor import BATCH_SECONDS

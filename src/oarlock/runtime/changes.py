@@ -9,8 +9,6 @@ The request is also retried while another change is in progress. If too few memb
 request is retried for up to two election timeouts. All other rejections are raised to the caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -8,8 +8,6 @@ Only the latest events are kept. Repeated events are counted instead of stored a
 failed elections does not evict the event that shows the root cause.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

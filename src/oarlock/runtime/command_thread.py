@@ -7,8 +7,6 @@ The thread lasts as long as its member, because commands keep thread-local state
 during a pause, the objects that commands have kept could neither be read nor store their edits.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -5,8 +5,6 @@ goes on, it gets an exception in its thread. That cannot reach a command that wa
 not safe without the GIL. The member then has to stop.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The core's state only changes in the ready loop. All conditions are checked afte
 loop, so no change is missed, and no timer is needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -10,8 +10,6 @@ The state machine decides how its data is divided for comparison, and how the va
 computed. Members with identical data must compute identical values.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping

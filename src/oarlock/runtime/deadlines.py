@@ -3,8 +3,6 @@
 Most requests are answered long before their deadline, so a timer for each would be wasted work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

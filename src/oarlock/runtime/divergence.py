@@ -8,8 +8,6 @@ only if a quorum of the voters agrees on a different value.
 - A diverged member is not part of the agreeing quorum, so the cluster stays available during its repair.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Hashable, Mapping
 

@@ -15,8 +15,6 @@ adopts those commits as it leaves. A leader also stays until it has told its fol
 Raft's safety does not depend on any of the waits, and each ends by itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reports paused processes to the core, which then waits for them: see `oarlock.raft.pauses`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

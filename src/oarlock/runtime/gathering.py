@@ -16,8 +16,6 @@ would keep a batch of their own for ever, and the others would wait for its comm
 Safety does not depend on this module.
 """
 
-from __future__ import annotations
-
 import math
 
 from oarlock.raft import Raft

@@ -3,8 +3,6 @@
 A *handover* is a transfer of the leadership, or a membership change that ends the leader's own vote.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress

@@ -5,8 +5,6 @@ it counts as lost although the handover is planned: see `oarlock.machine.lost_co
 out-of-band message. If it does not arrive, the command is sent again at once, like those that only waited.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

@@ -1,7 +1,5 @@
 """`LastSnapshot`: the snapshot of a member that stops, and the database that it keeps for the next start."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

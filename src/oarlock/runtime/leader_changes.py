@@ -1,7 +1,5 @@
 """Logs each leader change in one line, with the members' names, the votes and the reason."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from math import isinf

@@ -4,8 +4,6 @@ The jobs stop before the core's transfer begins, because commands wait during a 
 submit commands while it cleans up, and a slow job delays no other client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine

@@ -1,7 +1,5 @@
 """Removes a member from its cluster at its own request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -3,8 +3,6 @@
 Recording is cheap, so it is always on: the figures are usually needed only after a problem has started.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict, deque
 from typing import Final

@@ -5,8 +5,6 @@ Each out-of-band payload is therefore wrapped in a `Propose` message with a sepa
 ID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from oarlock.raft import Message, NodeId

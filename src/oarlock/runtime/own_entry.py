@@ -4,8 +4,6 @@
 members.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging

@@ -1,7 +1,5 @@
 """Throttles bulk work on snapshots, so that it does not starve the rest of a member."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Notices when a member's event loop pauses, or keeps waiting for other threads, and finds the cause."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

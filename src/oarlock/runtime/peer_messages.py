@@ -1,7 +1,5 @@
 """Typed out-of-band messages between the members of a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

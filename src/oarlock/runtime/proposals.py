@@ -24,8 +24,6 @@ bookkeeping under load. The commands in a group of proposals get consecutive log
 few commands of a group are applied, the group is split in two.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import struct

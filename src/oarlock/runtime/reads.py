@@ -5,8 +5,6 @@ its *context*. Once this member has applied the log up to the read index in the 
 from its local state.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

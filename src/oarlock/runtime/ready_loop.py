@@ -14,8 +14,6 @@ therefore batched, with one write and one message per follower. While several ca
 their commands wait longer: see `oarlock.runtime.gathering`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -14,8 +14,6 @@ the core starts. The core gets them after all if they are for another build, or 
 snapshot yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

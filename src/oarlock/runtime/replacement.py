@@ -17,8 +17,6 @@ may turn out to have its data after all, for example because its disk was mounte
 member continues as a voter under its old ID, and the new ID is removed from the cluster.
 """
 
-from __future__ import annotations
-
 from oarlock.raft.types import Change, Configuration, Member, NodeId
 
 

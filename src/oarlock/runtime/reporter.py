@@ -1,7 +1,5 @@
 """`Reporter`: assembles a member's `Status` from its parts, and from the layers above the runtime."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

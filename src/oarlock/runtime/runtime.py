@@ -1,7 +1,5 @@
 """`Runtime`: runs one member of one Raft group."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

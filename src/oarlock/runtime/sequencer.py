@@ -7,8 +7,6 @@ Held calls count as sent. If the leader steps down, it drops them, and their mem
 would for lost entries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Settings of a running member: its limits, snapshot policy, name and URLs, and its clock and threads."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

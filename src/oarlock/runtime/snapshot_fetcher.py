@@ -18,8 +18,6 @@ A large snapshot is then *deferred*: it is only prepared once the core has decid
 member serves nothing meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Keeps track of stored snapshots: those that followers are fetching, and those that are lost."""
 
-from __future__ import annotations
-
 import errno
 from collections import Counter
 from collections.abc import Callable

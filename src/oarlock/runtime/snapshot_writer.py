@@ -22,8 +22,6 @@ reached its maximum size, or the disk is full, the member writes a snapshot with
 permission.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """`Standby`: lets a state machine decide which committed entries its member may apply."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

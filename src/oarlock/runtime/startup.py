@@ -5,8 +5,6 @@ A member may serve clients before these steps are finished. Each component regis
 unfinished again while one of them starts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from enum import StrEnum
 

@@ -4,8 +4,6 @@ The status is serializable as JSON. IDs are in hexadecimal, because many tools c
 JSON. Times and ages are in seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from functools import cache

@@ -1,7 +1,5 @@
 """Resolves a member's listen addresses, and reports an unusable address with a one-line error."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

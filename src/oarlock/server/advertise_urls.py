@@ -1,7 +1,5 @@
 """Chooses the URLs that a member advertises, replacing wildcard addresses such as 0.0.0.0."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """Creates the TLS contexts of a member's connections from its settings."""
 
-from __future__ import annotations
-
 import ssl
 from typing import NamedTuple
 

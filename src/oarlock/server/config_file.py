@@ -4,8 +4,6 @@ The result maps flags to values, and is validated like the command line. etcd's 
 in sections and writes durations as numbers of nanoseconds.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ no such key prevents a start. A misplaced key is not obeyed either: this member 
 that its clients and peers have never needed.
 """
 
-from __future__ import annotations
-
 import re
 from difflib import get_close_matches
 

@@ -4,8 +4,6 @@ The certificates are for demos, benchmarks and tests. The certificates work with
 take the same TLS flags.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from ssl import SSLContext
 

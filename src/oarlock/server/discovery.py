@@ -5,8 +5,6 @@ The SRV records of ``_etcd-server-ssl._tcp.DOMAIN`` list https members, and thos
 service that matches the scheme of its own peer URLs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from urllib.parse import urlsplit

@@ -4,8 +4,6 @@ The flag ``--data-dir``, for example, is set by ``OARLOCK_DATA_DIR``, or else by
 variable counts as unset, as in etcd. White space around a value is ignored.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from difflib import get_close_matches

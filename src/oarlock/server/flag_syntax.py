@@ -5,8 +5,6 @@ value only in the form ``--flag=value``; a bare ``--flag`` means true. Parsing s
 at the first argument that is not a flag. If a flag is repeated, the last value wins.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from difflib import get_close_matches

@@ -4,8 +4,6 @@ Names and defaults are etcd's, so that a unit file or a Helm chart written for e
 `oarlock.server.unsupported_flags` lists etcd's other flags.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

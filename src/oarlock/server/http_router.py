@@ -10,8 +10,6 @@ Requests from web pages are refused, unless ``--cors`` lists their origin. Respo
 CORS headers.
 """
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 from oarlock.rpc.http2.exchange import Exchange, Handler, Headers

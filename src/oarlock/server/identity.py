@@ -4,8 +4,6 @@ The flags only matter at the first start. On later starts, the IDs come from the
 membership from the Raft log.
 """
 
-from __future__ import annotations
-
 import logging
 
 from oarlock.node.ports import Bootstrap

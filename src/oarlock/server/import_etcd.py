@@ -8,8 +8,6 @@ A data directory on which etcd has already run is rejected, because the etcd mem
 different log entries.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

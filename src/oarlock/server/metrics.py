@@ -4,8 +4,6 @@
 and its clients. To keep requests fast, latencies are measured per batch, or for only a sample of the calls.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import cache

@@ -4,8 +4,6 @@ Counting must not slow down puts and ranges, so puts are counted per batch. This
 operations inside transactions; the gRPC server counts standalone Range requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -6,8 +6,6 @@ only sends signals to processes that it has started. On Linux with `setpriv`, th
 their parent exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -3,8 +3,6 @@
 Revisions are preserved. The code shared with the library is in `oarlock.node.restore`.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`oarlock serve`: runs a server as a process."""
 
-from __future__ import annotations
-
 import faulthandler
 import logging
 

@@ -5,8 +5,6 @@ their requests to the new leader. The member then stops accepting requests, drai
 Raft log and the store, and records the clean shutdown in the data directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -10,8 +10,6 @@ A setting is taken from the following sources, in order of precedence (shown for
 Invalid settings are reported before the member opens anything, together, each in one line that names it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

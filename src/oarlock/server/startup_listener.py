@@ -1,7 +1,5 @@
 """Serves probes and `oarlock doctor` on the client ports while a member is starting or recovering."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

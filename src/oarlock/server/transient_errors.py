@@ -4,8 +4,6 @@ A supervisor restarts a member after exit code 1, but not after exit code 2. Exi
 permanent errors.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 

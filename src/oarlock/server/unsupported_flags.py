@@ -8,8 +8,6 @@ A few unsupported flags have effects that operators rely on, such as access cont
 flags to a non-default value is an error.
 """
 
-from __future__ import annotations
-
 _REASONS: dict[str, str] = {
     "the log is in --data-dir": "wal-dir",
     "obsolete files are removed automatically": "max-snapshots max-wals",

@@ -4,8 +4,6 @@ A parser takes the flag name (for error messages) and the given text. Each parse
 a `UsageError` that names the flag.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

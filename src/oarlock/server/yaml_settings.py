@@ -5,8 +5,6 @@ flag determines the type of its value, so this module reads only the YAML syntax
 objects.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from functools import cache

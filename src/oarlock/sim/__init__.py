@@ -14,8 +14,6 @@ virtual, so nothing blocks, and every run is exactly reproducible.
 - `figures`: reproduces the election figures of the Raft dissertation
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily

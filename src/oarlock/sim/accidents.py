@@ -5,8 +5,6 @@ properties do not hold after such a failure, so `oarlock.sim.checks.accidents` h
 failure, members with intact data must serve their keys again.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import closing

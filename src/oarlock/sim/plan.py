@@ -5,8 +5,6 @@ only a few kinds of faults tests each kind more deeply. A failing run is minimiz
 and fault schedule (`oarlock.sim.campaigns.shrink`).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Annotated, Any, Literal, get_args

@@ -6,8 +6,6 @@ simulator only when a test uses the fixture.
 PYTEST_DONT_REWRITE: without this word, pytest warns if this module was imported before pytest started.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -16,8 +16,6 @@ that tolerate pauses are paused once more, which must not cause an election eith
 `recipes` has an operator's procedures instead: restarts, restores and forced recoveries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from pathlib import Path

@@ -5,8 +5,6 @@ and `edits` (notices what a nested command changes). `kept_objects`, `related_ro
 `skipped_listeners` each report one kind of mistake.
 """
 
-from __future__ import annotations
-
 from oarlock.sqlalchemy.engines import engine
 
 __all__ = ["engine"]

@@ -4,8 +4,6 @@ A transaction is a savepoint. As in `sqlite3`, it begins with the first change o
 only reads adds nothing to the log, and closing it undoes nothing that others have written meanwhile.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,6 @@ No event of a session reports that an attribute has changed. So once a nested co
 the attributes of those models get a listener.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """`engine`, and the dialect that connects it to a state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 from weakref import WeakKeyDictionary, WeakSet

@@ -3,8 +3,6 @@
 A program may keep the objects of a query. On any other database they would still belong to their session.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet

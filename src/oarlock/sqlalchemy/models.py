@@ -4,8 +4,6 @@ An upgrade that calls `create_all` gives a new cluster today's models, whereas a
 tables. A difference is only a warning: all members would find it at once, and the program may work well.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Tells the check of a result whether a relationship that is not loaded has any rows to lose."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 from sqlalchemy import literal, select

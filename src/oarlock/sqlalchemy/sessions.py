@@ -10,8 +10,6 @@ so that their edits are stored. A session of queries is closed, so that any thre
 There is no listener for `do_orm_execute`, whose mere presence changes how every session runs its queries.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Many listeners only act on a `sqlite3.Connection`. Ours cannot pass for one, bec
 refuse programs that never use what their listener sets up. So each listener gets a scratch database once.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from contextlib import closing, suppress

@@ -4,8 +4,6 @@ A snapshot consists of two magic bytes, the size of the `_Head` in four bytes, t
 unfinished transaction, and the database's file.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence

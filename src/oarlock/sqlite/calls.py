@@ -4,8 +4,6 @@ An ORM keeps rows and changes in memory, where no rollback reaches them. Its ada
 call, with which they end.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

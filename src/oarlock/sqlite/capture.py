@@ -5,8 +5,6 @@ thread first copies the database at full speed, and then does the slow work on t
 inside SQLite, without the GIL. A member that stops runs no more commands, so its last snapshot needs no copy.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -5,8 +5,6 @@ the member. Instead, SQLite joins many values into one. Members store and exchan
 encoding must not change.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ word 'now' may even be a stored value. So a table whose definitions call a date 
 triggers. If a statement has read the clock, they examine the arguments of those calls for each written row.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache

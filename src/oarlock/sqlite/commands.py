@@ -1,7 +1,5 @@
 """`RunningCommand`: lets the hooks in other libraries find the command of their thread, and fail it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import NoReturn

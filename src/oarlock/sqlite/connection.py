@@ -4,8 +4,6 @@ An error of the statement, such as a violated constraint, happens on every membe
 catch it. An error of the disk does not. It is remembered, so that catching it changes nothing.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """Tells the errors that hint at a damaged database from those of a disk that is merely full."""
 
-from __future__ import annotations
-
 import errno
 import sqlite3
 

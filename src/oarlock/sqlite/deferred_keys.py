@@ -7,8 +7,6 @@ then checks the keys, fails with SQLITE_BUSY before it writes anything, and leav
 BEGIN IMMEDIATE includes that file in every transaction, so it is only locked while one must not be committed.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

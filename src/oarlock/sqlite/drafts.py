@@ -1,7 +1,5 @@
 """`Draft`: the transaction in which the leader runs commands. It is always rolled back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Self
 

@@ -5,8 +5,6 @@ table has reached `ROWID_LIMIT`. One statement does both, because starting one c
 No table has reached the limit before a command, so it is enough to probe those that the command has written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache, partial
 

@@ -3,8 +3,6 @@
 Anything else counts as different, so a version that is newer than these lists needs no change here.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ SQLite does not notice a flipped bit in a row. A read transaction keeps all late
 the file stays as the last stop has left it until the check has ended.
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Callable

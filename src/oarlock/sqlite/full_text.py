@@ -4,8 +4,6 @@ FTS5 collects new terms in memory, and writes them to its shadow tables at the n
 Members commit at different entries, so every command ends with a logged savepoint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from itertools import pairwise

@@ -12,8 +12,6 @@ Without the GIL, the thread runs on while its place is examined, and the excepti
 So none is raised, and a function that goes on without statements stops its member.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 import traceback

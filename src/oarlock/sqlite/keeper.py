@@ -4,8 +4,6 @@ A kept copy only stands in for the database in one snapshot. The start still tak
 snapshot, and applies the log after it. So in any doubt, the copy is deleted.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from pathlib import Path

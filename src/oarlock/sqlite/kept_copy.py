@@ -5,8 +5,6 @@ includes the starts of earlier releases. The marker is written last and removed 
 leaves either an unchanged file, or none that a start would trust.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """`SqliteMachine`, the base class, and `Database`, which is its attribute `db`."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import (

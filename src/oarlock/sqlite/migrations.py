@@ -1,7 +1,5 @@
 """Keeps the tables sound across an upgrade of the class, or of SQLite."""
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections.abc import Callable

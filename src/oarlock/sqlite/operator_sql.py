@@ -1,7 +1,5 @@
 """Runs the statements of `oarlock replica sql`, under the rules of a query or of a command."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ that are known to write are refused, because a command may read any database. A 
 once the program has imported it.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """`OutsideView`: a member's working copy, as another process reads it."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Callable

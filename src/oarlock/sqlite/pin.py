@@ -1,7 +1,5 @@
 """`DatabasePin`: the database at one log index, for a slow query that runs while commands continue."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Callable

@@ -7,8 +7,6 @@ Words do not show a modifier that is bound, computed or stored. The leader sees 
 runs, and adds the text of `marker_for` to the entry. No statement refers to that text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import pairwise

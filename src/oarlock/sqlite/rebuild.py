@@ -4,8 +4,6 @@ Other members continue with the old file, so neither commands nor checksums may 
 VACUUM renumbers rowids. VACUUM INTO keeps them, but does not promise to, so the result is checked.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -8,8 +8,6 @@ A long parameter that is also an argument of the call is logged as a *reference*
 text, and of its offset and size in the call. Otherwise, the log would have such data twice.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path

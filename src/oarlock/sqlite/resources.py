@@ -1,7 +1,5 @@
 """`Resources`: closes connections and deletes files once, even if their owner is merely dropped."""
 
-from __future__ import annotations
-
 import weakref
 from contextlib import ExitStack
 from os import getpid  # `storm` replaces the attribute of the module.

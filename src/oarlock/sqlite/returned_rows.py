@@ -5,8 +5,6 @@ a REAL column, or 5.0 for the 5 of an INTEGER column. The log only has a checksu
 includes the types. This module therefore tries the forms that equal rows can have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, combinations, islice
 from typing import Any

@@ -1,7 +1,5 @@
 """`Rules`: refuses the SQL that would break a transaction, or make the members differ."""
 
-from __future__ import annotations
-
 import sqlite3
 from functools import partial
 

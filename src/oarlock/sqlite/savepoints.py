@@ -4,8 +4,6 @@ SQLite never sees the application's names. Each savepoint is named after its dep
 one of Oarlock's own, or one of the command that has called this one.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reads the `schema` of a class and the tables of a database, and refuses an edited schema."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator

@@ -8,8 +8,6 @@ The work has a connection of its own. Its failure is only a warning: it is one t
 do not depend on it.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """`Spool`: the bytes of a large transaction, in a temporary file without a name."""
 
-from __future__ import annotations
-
 import tempfile
 import threading
 import weakref

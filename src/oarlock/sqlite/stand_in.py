@@ -1,7 +1,5 @@
 """A class that stands in for any `SqliteMachine` where only logged statements are applied."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode

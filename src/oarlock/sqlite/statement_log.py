@@ -1,7 +1,5 @@
 """`SqliteLog`: records transactions for the log on the leader, and applies them on every member."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Examines the application's statements and parameters before `sqlite3` gets them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

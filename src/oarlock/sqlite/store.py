@@ -5,8 +5,6 @@ log was applied, even if there is no snapshot yet. Without a data directory, the
 is created on first use, so a client's instance has none.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable

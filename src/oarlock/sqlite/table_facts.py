@@ -1,7 +1,5 @@
 """Describes a table in phrases, so that two tables can be compared, and their difference be shown."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

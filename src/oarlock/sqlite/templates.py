@@ -1,7 +1,5 @@
 """Turns a t-string into a statement with a `?` for each interpolation, and the values to bind."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from itertools import accumulate

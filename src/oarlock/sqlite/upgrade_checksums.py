@@ -6,8 +6,6 @@ checksums of one version are valid on one Python. Marks are negative. Oarlock 0.
 those that it reads.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ On the leader, a statement *draws* values: the time once, a seed once, and the r
 depends on the host. They are logged with the statement, and every member gets them in the same order.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sqlite3

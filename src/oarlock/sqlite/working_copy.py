@@ -13,8 +13,6 @@ command is a savepoint. That differs from a transaction in three ways, each excl
 - After a change of the schema, undoing a savepoint aborts open cursors. So a commit follows such a command.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 import threading

@@ -4,8 +4,6 @@ The kernel may then drop the changed pages, and later read their old content, wh
 Only fsync reports this: once, and reliably only on a descriptor that was open at the time.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

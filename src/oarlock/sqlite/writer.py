@@ -4,8 +4,6 @@ Both take the same way through `_perform`. Whatever could make a replay differ f
 leader, even if the command catches the error.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ keys. It only does so while the statement is compiled, so the names are remember
 many names only cost time, which is why the members' caches may differ.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import OrderedDict
 

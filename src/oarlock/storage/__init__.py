@@ -15,8 +15,6 @@ All file access goes through `files`; `memory_files` simulates a disk for tests.
 describes the formats and each kind of crash.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily

@@ -22,8 +22,6 @@ in `wal/`, until a running member writes or receives a snapshot. A held snapshot
 count towards the budget. It yields to a lack of disk space, but last.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import re

@@ -28,8 +28,6 @@ the key-value store. The member then rebuilds the store from the newest snapshot
 member reads its IDs from IDENTITY, because its command-line flags may be out of date.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable

@@ -15,8 +15,6 @@ trusts the store only if:
 A store that cannot be trusted is rebuilt from the snapshot and the log, which costs only time.
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import mmap

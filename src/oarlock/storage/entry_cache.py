@@ -4,8 +4,6 @@ The cache keeps all unapplied entries, plus some earlier ones for slightly laggi
 startup therefore does not depend on the length of the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oarlock.raft.types import CONFIGURATION, CompactedPrefix, Entry, Index, SkippedEntries

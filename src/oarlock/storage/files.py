@@ -6,8 +6,6 @@ the simulator can expose production code to lost syncs, torn writes, full disks 
 Data is durable once its file is synced. A new or renamed file's name is durable once its directory is synced.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

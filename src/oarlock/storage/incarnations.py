@@ -7,8 +7,6 @@ The file is missing if the log was restored from a backup or created by an early
 file FOUNDING, a member cannot detect that another initial member has lost its data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random, SystemRandom
 from typing import Annotated

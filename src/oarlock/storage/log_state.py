@@ -10,8 +10,6 @@ all its entries. `Segment.covered` explains the exception.
 the log needs. Segments with lower numbers were deleted by compaction. Any other missing segment was lost.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Implements `LogStorage` in memory, for tests and for members that store nothing on disk."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Sequence

@@ -8,8 +8,6 @@ The disk outlives the simulated processes that use it. `MemoryFiles.for_process`
 view of the disk, with its own locks and its own simulated errors.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Implements `SnapshotStorage` in memory, for tests and for members that store nothing on disk."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Iterator
 

@@ -20,8 +20,6 @@ counts the zeros in the payload that look like an interrupted write: sectors (u2
 (u32). Releases up to 0.4 have written 0 there.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from typing import NamedTuple

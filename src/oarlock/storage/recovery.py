@@ -19,8 +19,6 @@ The following also count as corruption:
 - A log that ends before an entry that was already committed or applied.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Reads the committed entries of a log again, a batch at a time, so that a replay needs little memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path

@@ -18,8 +18,6 @@ with zeros a little beyond the write position. Without the zero-filling, the fir
 change the file's metadata, and syncs would take about twice as long.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 import struct

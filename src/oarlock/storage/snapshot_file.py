@@ -16,8 +16,6 @@ Each block has its own CRC-32C, which covers the block's number and data. This h
   after it.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 import threading

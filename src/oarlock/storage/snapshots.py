@@ -14,8 +14,6 @@ describes the files.
 damaged snapshot has to fetch its data from its peers again.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import re

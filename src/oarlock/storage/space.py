@@ -16,8 +16,6 @@ as free, because the archive makes way for every other file.
 `oarlock.library.serving.disk_limit` when a ready member does.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing, suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ moment. Wherever records are missing or damaged, the entries have a gap, and no 
 unless an unbroken series of records says so.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import closing, suppress

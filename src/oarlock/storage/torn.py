@@ -11,8 +11,6 @@ A payload may contain such zeros, too. Its header counts them, so only additiona
 Summaries, and the records of releases up to 0.4, have counts of 0. Any such zeros then show a torn write.
 """
 
-from __future__ import annotations
-
 from oarlock.storage.record import HEADER_BYTES, SECTOR_BYTES, count_zeros, decode_header, decode_payload
 
 

@@ -9,8 +9,6 @@ pages accumulate, because a page that changes repeatedly is then written only on
 `BACKLOG_BYTES`, the thread catches up in larger steps, so the kernel never finds much to flush.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import logging

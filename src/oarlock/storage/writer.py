@@ -3,8 +3,6 @@
 Only one thread may use a writer.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections.abc import Sequence

@@ -12,8 +12,6 @@ Reading order: `background`, which runs the event loop; then `held` and `items`,
 errors have the same types as in `oarlock.client` and `oarlock`. `budgets` serves the two task backends.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily

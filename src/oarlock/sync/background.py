@@ -1,7 +1,5 @@
 """Blocks the calling thread on coroutines that run on the background loop."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

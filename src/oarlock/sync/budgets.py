@@ -4,8 +4,6 @@ The results are those of Celery's and Django's tasks. When one has no room, a sh
 `Overflow`, so that the task's caller still learns that it has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from weakref import WeakKeyDictionary

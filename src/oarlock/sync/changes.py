@@ -6,8 +6,6 @@
         print(change.commands, replica.query(Dict.copy))
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from oarlock.library.applied_commands import AppliedCommand, Gap

@@ -3,8 +3,6 @@
 The client's methods are documented in `oarlock.client.Client`.
 """
 
-from __future__ import annotations
-
 import ssl as tls
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The blocking calls that a `Replica` and a `RemoteClient` have in common, and their sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Concatenate, cast, overload
 

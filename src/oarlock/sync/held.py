@@ -7,8 +7,6 @@ A signal handler can raise an exception between any two instructions, as Celery'
 before `__exit__` starts. The resource is released even if a signal handler interrupts the block: see `_Exit`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -5,8 +5,6 @@ dictionary, which the process's `_Keeper` looks at a few times a second. The kee
 whose holders were interrupted, or are still running when the program exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import os

@@ -1,7 +1,5 @@
 """`InMemoryMember`: a real member for the tests of an application, behind the fixture `oarlock_member`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """`Items`: passes the items of an asynchronous iterator to threads, with timeouts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator

@@ -10,8 +10,6 @@
     replica.leadership().run(work)
 """
 
-from __future__ import annotations
-
 import time
 import weakref
 from collections.abc import AsyncIterator, Callable

@@ -11,8 +11,6 @@ Each lock has a lease, which is renewed in the background. If the lease is lost,
 see `oarlock.sync.held`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 

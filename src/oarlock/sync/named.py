@@ -1,7 +1,5 @@
 """The blocking handles of named structures. Most calls are in `oarlock.library.named.client.handles`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from typing import Any, Self, overload

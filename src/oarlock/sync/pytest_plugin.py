@@ -3,8 +3,6 @@
 PYTEST_DONT_REWRITE: without this word, pytest warns if this module was imported before pytest started.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any

@@ -4,8 +4,6 @@ A block cannot be cancelled if its lock or job is lost, so call `check` before e
 `oarlock.sync.held`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

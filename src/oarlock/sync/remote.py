@@ -1,7 +1,5 @@
 """`connect`: calls a cluster's state machine from a program without an event loop."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

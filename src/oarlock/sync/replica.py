@@ -5,8 +5,6 @@ a background thread, so read the state with `query` or `peek`, never directly fr
 attributes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Mapping, Sequence
@@ -238,7 +236,7 @@ class Replica[M: StateMachine | Machine = StateMachine](ClusterHandle[M]):
         """Report whether this member can serve requests: see `oarlock.Replica.health`."""
         return check_health(self.status)
 
-    def collector(self) -> Collector:
+    def collector(self) -> "Collector":  # noqa: UP037 (`inspect.signature` would evaluate the name)
         """Return the metrics of this member for Prometheus: ``REGISTRY.register(replica.collector())``."""
         return make_collector(self.status)
 

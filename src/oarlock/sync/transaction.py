@@ -1,7 +1,5 @@
 """The blocking `Transaction`. Its calls are in `oarlock.library.named.client.transaction`."""
 
-from __future__ import annotations
-
 from types import TracebackType
 from typing import Self
 

@@ -6,8 +6,6 @@
         print(event.type, event.kv.key, event.kv.value)
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ pass the same suites. The suites do not depend on pytest, but their `async` test
 as pytest-asyncio in "auto" mode.
 """
 
-from __future__ import annotations
-
 from oarlock.testing.hanging_files import HangingFiles
 from oarlock.testing.snapshot_suite import SnapshotSuite
 from oarlock.testing.storage_suite import StorageSuite

@@ -8,8 +8,6 @@ simulates such a hang while a trigger file exists::
 ``touch /tmp/hang`` makes the disk hang; ``rm /tmp/hang`` lets it recover.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

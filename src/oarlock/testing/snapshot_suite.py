@@ -7,8 +7,6 @@ Inherit from `SnapshotSuite` and implement `open`::
             return MySnapshots(self.somewhere)    # with everything that was stored there before
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 

@@ -7,8 +7,6 @@ Inherit from `StorageSuite` and implement `open`::
             return MyStorage(self.somewhere)    # with everything that was stored there before
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Protocol

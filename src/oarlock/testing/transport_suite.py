@@ -10,8 +10,6 @@ Inherit from `TransportSuite` and implement `make` and `member`::
             return Member(...)                  # with the URLs at which others reach this transport
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

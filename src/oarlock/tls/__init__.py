@@ -5,8 +5,6 @@ handshake for accepted connections, and `authority` creates certificates. `secre
 shared secret instead of files. `sealed` keeps patches of `ssl` from changing whom a context trusts.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily

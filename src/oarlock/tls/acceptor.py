@@ -12,8 +12,6 @@ failure with the client's address and the reason.
                               SSLObject
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

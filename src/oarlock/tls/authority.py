@@ -1,7 +1,5 @@
 """Creates TLS certificates, for `oarlock replica init`, `--auto-tls`, demos and tests."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Maps IANA cipher suite names, which etcd's flags use, to OpenSSL's names."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oarlock.errors import UsageError

@@ -6,8 +6,6 @@ unusable, for example because the key is still missing, the old certificates sta
 logged. A reload does not affect existing connections.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import ssl

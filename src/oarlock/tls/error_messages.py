@@ -3,8 +3,6 @@
 In the returned messages, "it" refers to the remote client or server, as in "it does not speak TLS".
 """
 
-from __future__ import annotations
-
 import ssl
 
 _KNOWN = {

@@ -1,7 +1,5 @@
 """Reads the names in a certificate, in the format of `SSLObject.getpeercert`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import Any

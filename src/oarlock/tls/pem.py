@@ -1,7 +1,5 @@
 """Checks that a PEM file has the expected kind of content, and hands it to OpenSSL."""
 
-from __future__ import annotations
-
 import os
 import re
 from base64 import encodebytes

@@ -4,8 +4,6 @@ Only serial numbers are checked. The signature and expiry date of a revocation l
 an expired list must not lock out all clients.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import re

@@ -6,8 +6,6 @@ patch may arrive at any time. So `SealedContext` derives from the original class
 that class's base in C, which cannot be patched.
 """
 
-from __future__ import annotations
-
 import _ssl
 import ssl
 import sys

@@ -4,8 +4,6 @@ This module checks a secret, and creates TLS contexts that report a failed hands
 `secret_authority` derives the certificates.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import ssl

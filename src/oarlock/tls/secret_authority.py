@@ -4,8 +4,6 @@ The authority's Ed25519 key is the output of scrypt (RFC 7914). Members of diffe
 same authority, so its name and the parameters of scrypt can never change.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Tries certificates in a handshake in memory, before connections depend on them."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress

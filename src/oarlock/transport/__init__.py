@@ -4,8 +4,6 @@ Both transports pass `oarlock.testing.transport_suite`. Neither transport guaran
 lost messages, and a queue for an unreachable peer would only deliver stale messages.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily

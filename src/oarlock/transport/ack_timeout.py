@@ -6,8 +6,6 @@ acknowledgements, and replaces the connection if none arrive. A connection to a 
 because its kernel still acknowledges data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

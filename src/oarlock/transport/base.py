@@ -1,7 +1,5 @@
 """The part of a transport that is independent of the network: Raft groups and their callbacks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 This transport is meant for tests, examples and learning.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable

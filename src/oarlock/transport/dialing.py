@@ -1,7 +1,5 @@
 """Dial peers, and explain why an attempt failed."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

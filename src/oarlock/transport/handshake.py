@@ -4,8 +4,6 @@ This logic needs no socket, so `TcpTransport` and the simulator's transport shar
 in `oarlock.wire.handshake`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oarlock.raft.messages import Message

@@ -5,8 +5,6 @@ handshakes is limited too. Each peer has at most one connection for messages; a 
 A peer may also have one snapshot connection per Raft group (`snapshot_transfer`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

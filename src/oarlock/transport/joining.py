@@ -10,8 +10,6 @@ ID, because it could then vote twice in one term. Each join request therefore al
 the server has lost its data: see `oarlock.node.replacement`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -18,8 +18,6 @@ connection, the peer's process has exited, and an election need not wait for a t
 the redial is inconclusive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

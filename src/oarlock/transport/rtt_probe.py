@@ -7,8 +7,6 @@ it also covers the queues in the kernel, in routers and in proxies.
 A *ping* is an echo that is not measured. It only asks whether the peer's process is running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

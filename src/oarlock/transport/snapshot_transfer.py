@@ -8,8 +8,6 @@ An interrupted transfer can be resumed: the receiver's next snapshot request giv
 continue. Every chunk is a frame with a checksum, and the last frame holds the total size.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """Describe the connection to one peer, for `oarlock doctor`, metrics and tests."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -6,8 +6,6 @@ sends messages to one peer on a connection from `dialing`, `inbound` handles all
 `snapshot_transfer` transfers snapshots.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ssl

@@ -1,7 +1,5 @@
 """Reads the HTML, CSS and JavaScript files of a page."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -5,8 +5,6 @@ contains the error (`problem`) and the last known state. The page cannot show ke
 do not publish them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -4,8 +4,6 @@ One member's address is enough, because each status lists the other members. If 
 last response is kept with a timestamp.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Requests with the ``Host`` or ``Origin`` of another site are rejected, and `_LIMITS` bounds their size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NoReturn
 

@@ -1,7 +1,5 @@
 """Encodes and decodes log records, each of which holds a hard state and entries."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -12,8 +12,6 @@ some corruption. A corrupt Raft message could violate safety, so a checksum mism
 The group ID is in every frame so that many groups can share one connection. The handshake uses group ID 0.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from functools import lru_cache

@@ -26,8 +26,6 @@ otherwise vote in each other's elections. The handshake does not authenticate pe
 A join request (`Join`) comes from a new server that does not know its cluster's ID yet.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -5,8 +5,6 @@ express: no number is negative, a configuration is well-formed. The Raft core re
 checks the entries of an `AppendEntries` itself: see `oarlock.raft.follower`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import attrgetter
 from typing import get_args

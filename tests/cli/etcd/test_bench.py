@@ -1,7 +1,5 @@
 """`oarlock bench` measures any etcd v3 endpoint: Oarlock's and etcd's."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

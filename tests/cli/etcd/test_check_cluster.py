@@ -1,7 +1,5 @@
 """`oarlock check perf` and `check datascale`, and etcdctl's against Oarlock's server."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """etcdctl's TLS options, which the commands share."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`oarlock demo`, as a user runs it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """The buttons of `oarlock demo --lab`: they reach the demo's processes, and nothing else."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path

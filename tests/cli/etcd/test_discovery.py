@@ -1,7 +1,5 @@
 """`--discovery-srv` needs only one of its two look-ups."""
 
-from __future__ import annotations
-
 import click
 import dns.message
 import dns.rcode

@@ -1,7 +1,5 @@
 """`oarlock put`, `get` and `del` print what etcdctl prints."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`oarlock member`, `endpoint` and `move-leader` print what etcdctl prints, for three real members."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

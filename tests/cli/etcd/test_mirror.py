@@ -1,7 +1,5 @@
 """The options of `oarlock make-mirror`. `tests/integration/test_mirror.py` has the copying."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`oarlock snapshot save` and `snapshot status`."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

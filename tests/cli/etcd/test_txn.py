@@ -1,7 +1,5 @@
 """`oarlock txn` executes the whole transaction, or reports in one line what is wrong and where."""
 
-from __future__ import annotations
-
 import codecs
 import io
 import sys

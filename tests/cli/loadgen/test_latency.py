@@ -1,7 +1,5 @@
 """Latency percentiles by the nearest-rank method."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

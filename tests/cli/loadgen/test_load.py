@@ -1,7 +1,5 @@
 """The load generator against a server with known behaviour."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

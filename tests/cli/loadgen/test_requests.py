@@ -1,7 +1,5 @@
 """Requests assembled from bytes decode to what protobuf itself would have encoded."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

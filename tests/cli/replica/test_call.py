@@ -1,7 +1,5 @@
 """`oarlock replica call` stores no value that clients cannot read."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -1,7 +1,5 @@
 """The commands with which people read and change structures, jobs, locks and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import enum

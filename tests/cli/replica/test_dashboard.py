@@ -1,7 +1,5 @@
 """The server of `oarlock replica dashboard`. tests/lab/browser has the tests of its page."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

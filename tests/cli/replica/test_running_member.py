@@ -1,7 +1,5 @@
 """`oarlock replica status` and `remove` reach a `Replica` through its data directory."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """`oarlock replica sql` reads and corrects the tables of a running member, through its data directory."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import io

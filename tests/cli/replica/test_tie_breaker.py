@@ -1,7 +1,5 @@
 """`oarlock replica tie-breaker`, as a process beside two members of a program."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

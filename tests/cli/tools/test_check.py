@@ -1,7 +1,5 @@
 """`oarlock check`: each verdict has its own exit code."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -3,8 +3,6 @@
 tests/runtime/test_doctor.py tests the findings themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

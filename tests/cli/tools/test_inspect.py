@@ -1,7 +1,5 @@
 """`oarlock inspect` shows what is on the disk, and changes nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`oarlock sim run`, `replay` and `shrink`."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

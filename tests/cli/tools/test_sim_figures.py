@@ -1,7 +1,5 @@
 """`oarlock sim figures`: tables, JSON and plots, which depend only on the seed."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@ Whoever logs in last is the one who asks from then on. Passwords never change wh
 control can be switched off again by root.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which kinds of operations there are, and how often each is drawn."""
 
-from __future__ import annotations
-
 from tests.compat.sequences import auth, kv, lease, watch
 from tests.compat.sequences.kinds import Chance, Kind, Step
 

@@ -1,7 +1,5 @@
 """Steps of a sequence, and the kinds of operations that they are of."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol

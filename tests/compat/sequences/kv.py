@@ -1,7 +1,5 @@
 """Puts, ranges, deletions, transactions and compactions."""
 
-from __future__ import annotations
-
 from oarlock.rpc.etcd_pb import rpc_pb2
 from tests.compat.sequences.kinds import LEASES, Call, Chance
 

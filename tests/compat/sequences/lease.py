@@ -1,7 +1,5 @@
 """Leases: granted, renewed, looked at and revoked. None is short enough to end by itself here."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

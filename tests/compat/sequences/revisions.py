@@ -1,7 +1,5 @@
 """Revisions in messages, moved: a sequence counts them as on an empty server, wherever the server is."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A sequence on both servers; and where they differ, the shortest that still does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """One server that is asked: where it stands, and how it is made empty again."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 How events are spread over responses is a matter of time, but those of one revision stay together.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

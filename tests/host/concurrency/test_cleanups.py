@@ -1,7 +1,5 @@
 """Work that outlives its cancelled caller ends without a complaint from asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 

@@ -1,7 +1,5 @@
 """`run_inline` runs a coroutine in a thread without an event loop."""
 
-from __future__ import annotations
-
 from oarlock.host.concurrency.background import background_loop
 from oarlock.host.concurrency.relay import relay, run_inline
 from oarlock.sync.background import wait

@@ -1,7 +1,5 @@
 """A real browser and a running lab for the tests of the page: Debian's Chromium, driven by Playwright."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from typing import Literal

@@ -1,7 +1,5 @@
 """What a reader does with the lab's page, shared by the tests and `tests.lab.check_site`."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A reload, the browser's Back, a link and a saved file all lead to what the reader has seen."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

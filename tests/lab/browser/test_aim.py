@@ -1,7 +1,5 @@
 """A click does what the reader has aimed at, or nothing."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

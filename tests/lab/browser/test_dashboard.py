@@ -1,7 +1,5 @@
 """The page of `oarlock replica dashboard`, as somebody on call uses it."""
 
-from __future__ import annotations
-
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor

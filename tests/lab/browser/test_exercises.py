@@ -1,7 +1,5 @@
 """`oarlock lab check` plays a failure in the lab. `tests.lab.check_site` checks the static site's editor."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The page as one file, opened from the disk with the network off."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 from typing import Any

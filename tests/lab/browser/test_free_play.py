@@ -1,7 +1,5 @@
 """In free play, the picture shows what is true, and a click does what the reader has meant."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

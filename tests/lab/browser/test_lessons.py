@@ -1,7 +1,5 @@
 """Lessons as a learner goes through them: on a phone, and by keyboard alone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The page of a running cluster, as an operator sees it."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

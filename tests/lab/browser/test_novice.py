@@ -1,7 +1,5 @@
 """The first five lessons show no technical term, symbol or control before a caption has explained it."""
 
-from __future__ import annotations
-
 import math
 import re
 from itertools import zip_longest

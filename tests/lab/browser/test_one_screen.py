@@ -1,7 +1,5 @@
 """The lab is played on one screen, on small laptops and on a phone, and the reader can act in the picture."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The lab's page, as a reader uses it."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -6,8 +6,6 @@ Read the output after a change to the check: every mutant in it has to be safe, 
 takes a few minutes.
 """
 
-from __future__ import annotations
-
 import ast
 import difflib
 import inspect

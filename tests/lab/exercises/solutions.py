@@ -1,7 +1,5 @@
 """Right and wrong answers to the exercises, as the bodies of their functions."""
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 

@@ -1,7 +1,5 @@
 """Wrong answers fail with the right property, right ones pass, and mistakes are reported with their line."""
 
-from __future__ import annotations
-
 import inspect
 import re
 

@@ -1,7 +1,5 @@
 """`oarlock lab exercises` and `oarlock lab check`, as a learner uses them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Each command of a counterexample comes with a sentence."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.lab.commands import parse

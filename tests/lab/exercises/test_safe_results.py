@@ -1,7 +1,5 @@
 """An unsafe answer fails with an input that shows it, whether or not a run goes wrong. A safe one passes."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

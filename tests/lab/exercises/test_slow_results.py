@@ -1,7 +1,5 @@
 """An answer that is safe fails all the same if it makes the cluster wait without need."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.lab.exercises import check as checking

@@ -1,7 +1,5 @@
 """Which edits make code with an unchanged name another build."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

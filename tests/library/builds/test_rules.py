@@ -1,7 +1,5 @@
 """The decisions about builds that `tests/model/builds.py` does not depend on."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

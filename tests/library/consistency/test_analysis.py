@@ -1,7 +1,5 @@
 """No analysis of a class keeps its snapshot from loading, and each objection says what settles it."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import re

@@ -1,7 +1,5 @@
 """Members refuse a command that has left their states without a majority, and in doubt refuse none."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, closing

@@ -1,7 +1,5 @@
 """A command without a result is refused if its record's random default has made the states differ."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field
 from uuid import uuid4

@@ -1,7 +1,5 @@
 """Members whose queries change the state."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, closing
 

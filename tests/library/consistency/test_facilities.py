@@ -1,7 +1,5 @@
 """Loggers, metrics and lazy settings need no declaration, and hide no state beside or inside them."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 

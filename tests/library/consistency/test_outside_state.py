@@ -1,7 +1,5 @@
 """State outside the object, and sentinels, keep a class from getting derived snapshots."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 import weakref

@@ -1,7 +1,5 @@
 """A class is refused if a command certainly reads the clock or draws on chance. A doubt is only a warning."""
 
-from __future__ import annotations
-
 import datetime as dt
 import logging
 import random

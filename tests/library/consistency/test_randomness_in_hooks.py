@@ -1,7 +1,5 @@
 """A hook or validator that draws an omitted field is refused like a default factory. Others are warned of."""
 
-from __future__ import annotations
-
 import logging
 import time
 from dataclasses import InitVar, dataclass, field

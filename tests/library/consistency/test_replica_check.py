@@ -1,7 +1,5 @@
 """Replicas of a state machine that differ, because one of its commands is not deterministic."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import sys

@@ -1,7 +1,5 @@
 """The verdicts of the consistency check, for given checksums."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from itertools import product

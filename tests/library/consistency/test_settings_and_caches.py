@@ -1,7 +1,5 @@
 """Settings and caches of a durable member, across restarts, deployments and backups."""
 
-from __future__ import annotations
-
 import logging
 import queue
 import threading

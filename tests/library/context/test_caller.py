@@ -1,7 +1,5 @@
 """Each way to read gives a query its caller's context variables, or refuses it."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import sys

@@ -1,7 +1,5 @@
 """Which context variables belong to the application."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 

@@ -1,7 +1,5 @@
 """Which context variables a query takes from its caller."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress

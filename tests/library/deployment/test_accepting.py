@@ -1,7 +1,5 @@
 """The messages lead an operator out if all members have halted in the replay, and the old code is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 

@@ -1,7 +1,5 @@
 """A class of objects gets a build without asking for one, and needs no operator for it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The automatic build of a class on SQLite, which is its version."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

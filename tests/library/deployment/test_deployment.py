@@ -1,7 +1,5 @@
 """What a program can do on a member that stands by, and across a switch."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import closing

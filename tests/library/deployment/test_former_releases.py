@@ -1,7 +1,5 @@
 """Three members of a former release are stopped under load, and start on today's with all their data."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import closing
 from pathlib import Path

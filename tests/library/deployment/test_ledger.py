@@ -3,8 +3,6 @@
 With `-s`, each test prints its longest wait. `RECORDS` sets the size of the state.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A start after a crash, with more log than a member wants to keep in memory."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Somebody deletes the snapshot that a switch of builds offers."""
 
-from __future__ import annotations
-
 import shutil
 from typing import Any
 

@@ -1,7 +1,5 @@
 """After an unclean stop and a reboot, missing records do not show that no caller has had an answer."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What a member says about a difference that lasts."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.library.deployment import readiness

@@ -1,7 +1,5 @@
 """One member rehearses a migration for all, and the callers that wait hear of it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

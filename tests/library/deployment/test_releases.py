@@ -4,8 +4,6 @@ No call fails, and no answer is taken back. Each build has its own price, so the
 that has executed another build's commands instead of loading a snapshot.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A shared member with `bootstrap_expect` whose workers are reloaded with another build."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Members whose unchanged code replays a command with another result do not serve that result."""
 
-from __future__ import annotations
-
 import os
 import shutil
 

@@ -1,7 +1,5 @@
 """What a member must not do in the short windows of a deployment, which these tests hold open."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

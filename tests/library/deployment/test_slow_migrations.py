@@ -1,7 +1,5 @@
 """A migration that outlasts the timeout of its proposal is not proposed again meanwhile."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import AsyncExitStack
 from pathlib import Path

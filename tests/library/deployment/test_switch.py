@@ -1,7 +1,5 @@
 """A build comes into force only once it has loaded the state, and its upgrades have worked."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any

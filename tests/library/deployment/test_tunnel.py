@@ -1,7 +1,5 @@
 """A tunnel delivers its bytes once and in order, whatever happens to its messages."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from functools import partial

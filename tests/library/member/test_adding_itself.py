@@ -1,7 +1,5 @@
 """Members that add themselves and that leave, over real sockets and real disks."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator

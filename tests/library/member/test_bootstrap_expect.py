@@ -1,7 +1,5 @@
 """Members that all have the same arguments found one cluster, move and heal, over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shutil

@@ -1,7 +1,5 @@
 """A replica waits if its program has used up all file descriptors."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A command is not undone, so an exception that looks like a bug is logged, and a refusal is not."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

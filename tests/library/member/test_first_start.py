@@ -1,7 +1,5 @@
 """What a newcomer is told who starts too few members, or aims `oarlock doctor` at the wrong port."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

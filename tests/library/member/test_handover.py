@@ -1,7 +1,5 @@
 """A member waits for a data directory that the previous process of its program still has."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A member takes the address that DNS has for it, not that of its default route."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.library.member import listed_address

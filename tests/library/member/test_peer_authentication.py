@@ -1,7 +1,5 @@
 """A member does not listen beyond loopback unless it authenticates its peers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A replica continues alone after a majority was lost, as the guide shows it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

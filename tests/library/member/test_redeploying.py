@@ -1,7 +1,5 @@
 """What ordinary deployments, and mistakes in them, do to members without `bootstrap_expect`."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket

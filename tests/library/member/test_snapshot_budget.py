@@ -1,7 +1,5 @@
 """The snapshots that a member writes in pauses, and after its state has shrunk."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

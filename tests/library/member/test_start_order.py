@@ -1,7 +1,5 @@
 """A member attaches its safeguards before its runtime applies an entry."""
 
-from __future__ import annotations
-
 import pytest
 
 import oarlock

@@ -1,7 +1,5 @@
 """An election without a class, and a tie-breaker that leaves the leader's job to the other members."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import traceback

@@ -1,7 +1,5 @@
 """One wrong wall clock does not reach the timers, in scripted runs of three members on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta

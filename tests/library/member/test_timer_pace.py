@@ -1,7 +1,5 @@
 """When timers fire, and how they slow down, in scripted runs of three members on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable

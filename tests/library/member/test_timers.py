@@ -1,7 +1,5 @@
 """Timers on real members: in all setups, in parts, through a deployment and after a restore."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

@@ -1,7 +1,5 @@
 """A `Replica` is as easy to watch as a server: health, metrics, pages, `oarlock doctor` and `oarlock lab`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

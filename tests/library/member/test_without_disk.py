@@ -1,7 +1,5 @@
 """Members with `data_dir=None` that restart, over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

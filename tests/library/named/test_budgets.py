@@ -1,7 +1,5 @@
 """Limits in bytes, on one named structure and on all of them, and the rehearsals behind them."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from random import Random
 

@@ -1,7 +1,5 @@
 """Where the notice of a gap comes among a consumer's deliveries."""
 
-from __future__ import annotations
-
 import pytest
 
 import oarlock

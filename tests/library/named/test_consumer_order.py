@@ -1,7 +1,5 @@
 """A consumer can prefer some of its queues."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

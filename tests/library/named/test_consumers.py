@@ -1,7 +1,5 @@
 """Consumers, subscriptions and broadcasts, through real clients and members."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,8 +1,6 @@
 """The methods of named structures are a stored format: logs and clients of earlier releases use them."""
 # ruff: noqa: E501
 
-from __future__ import annotations
-
 import inspect
 
 from oarlock.library.named.state.structures import Structures

@@ -1,7 +1,5 @@
 """Jobs, consumers and channels in the state machine, under random commands, snapshots and restores."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

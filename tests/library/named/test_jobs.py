@@ -1,7 +1,5 @@
 """Jobs with IDs, keys and histories, through real clients and members."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

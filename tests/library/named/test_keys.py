@@ -1,7 +1,5 @@
 """The basics of keys in named structures: adding, TTLs, several keys at once, and pages."""
 
-from __future__ import annotations
-
 import math
 import sys
 from dataclasses import dataclass

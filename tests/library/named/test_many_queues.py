@@ -1,7 +1,5 @@
 """A consumer has one wait, and pays nothing for the queues that are empty."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

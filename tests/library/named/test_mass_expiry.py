@@ -1,7 +1,5 @@
 """Many keys that expire together, on running members."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,9 +1,8 @@
 """Each named operation has all of its parts. These tests find a new operation by themselves."""
 
-from __future__ import annotations
-
 import inspect
 import re
+from annotationlib import Format, get_annotations
 from itertools import cycle
 from types import ModuleType, SimpleNamespace
 
@@ -56,7 +55,8 @@ def member() -> MachineAdapter:
 
 def arguments_for(name: str) -> list[object]:
     """Return arguments for an operation. If it has two parameters for keys, they get different ones."""
-    _, *annotations, _ = (each.removesuffix(" | None") for each in METHODS[name].__annotations__.values())
+    written = get_annotations(METHODS[name], format=Format.STRING)
+    _, *annotations, _ = (each.removesuffix(" | None") for each in written.values())
     keys = cycle(KEYS)
     return [name.partition("_")[0], *(next(keys) if each == "str" else SAMPLES[each] for each in annotations)]
 

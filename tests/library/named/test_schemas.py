@@ -1,7 +1,5 @@
 """A named structure stores each schema once, and nobody outside the member can tell except by its size."""
 
-from __future__ import annotations
-
 import enum
 from contextlib import suppress
 from dataclasses import dataclass, make_dataclass

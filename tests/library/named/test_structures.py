@@ -1,7 +1,5 @@
 """Structures by name: their calls, limits and snapshots, and the fixture for applications."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import threading

@@ -1,7 +1,5 @@
 """A client whose classes are older than a named value erases none of its fields, and goes on working."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import tracemalloc

@@ -1,7 +1,5 @@
 """A member knows when a command ran, or else knows that it may have applied it late."""
 
-from __future__ import annotations
-
 import math
 from contextlib import closing
 from pathlib import Path

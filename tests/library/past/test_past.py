@@ -1,7 +1,5 @@
 """A mistake can be taken back, with `replay`, `oarlock inspect` and `oarlock replica backup --until`."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

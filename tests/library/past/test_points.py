@@ -1,7 +1,5 @@
 """The tools for the past take what people have: a time, a marker, an event's index, or a method's name."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """`oarlock.replay` rehearses the pending upgrades on data with a build."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any

@@ -6,8 +6,6 @@ All traffic passes through proxies in this process, which can hold it back. Each
 loopback address, and appends each update of an operation to its own file.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import collections

@@ -1,7 +1,5 @@
 """A callback whose body would never run is refused, and costs no item."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Short simulations of the recipes, a small `tests.library.recipes.faults`, and tests of their checks."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from itertools import count

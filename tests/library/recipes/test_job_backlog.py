@@ -1,7 +1,5 @@
 """A worker that has seen a backlog takes some of its items without asking the member first."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """A release that an outage has delayed goes on in the background."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The recipes behave alike on a replica, a shared member and a remote client, with and without asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

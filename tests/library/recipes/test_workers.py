@@ -1,7 +1,5 @@
 """Workers stop gracefully, and survive bad items."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import re

@@ -1,7 +1,5 @@
 """A state machine with every battery that has a recipe, and in-process members that serve it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

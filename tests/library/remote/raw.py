@@ -1,7 +1,5 @@
 """`RawClient`: sends single requests of the client protocol, without retries, sessions or failover."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from contextlib import AsyncExitStack

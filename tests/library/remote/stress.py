@@ -8,8 +8,6 @@ blocking remote client has fewer lanes than threads, so that its calls run on bo
 compete for a lock.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import collections

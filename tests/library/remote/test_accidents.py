@@ -1,7 +1,5 @@
 """Clients of both drivers meet split clusters, rollbacks, slow links and freezes."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The limits that all clients share become free without further traffic."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

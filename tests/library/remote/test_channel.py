@@ -1,7 +1,5 @@
 """A connection's requests share one timer, and share their writes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """`oarlock.connect`: calls, failover, credentials, limits and the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Today's release reads the exceptions of the previous release, which reads today's."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A failing command or query has one answer, wherever its caller is."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Seeded fuzzing of the client protocol. Set `SEEDS=20000` for a long run."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

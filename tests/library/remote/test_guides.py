@@ -1,7 +1,5 @@
 """The programs in the guides to remote clients and recipes work as shown."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

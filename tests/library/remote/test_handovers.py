@@ -1,7 +1,5 @@
 """Transfers and clean stops are no loss for the commands that wait, so those keep their order."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """A client knows the methods of a class without a `MachineAdapter`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

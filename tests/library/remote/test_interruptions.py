@@ -1,7 +1,5 @@
 """Wherever a signal handler's exception interrupts a blocking call, it propagates and leaves no trace."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """Results that are long, or do not fit into a message."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -1,7 +1,5 @@
 """A part of a part is addressed by its whole path."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Blocking calls do their I/O in the calling thread, on few sockets and sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

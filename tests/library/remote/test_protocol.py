@@ -1,7 +1,5 @@
 """The client's rules, without sockets: a driver plays a script of responses, on a clock of its own."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from random import Random
 

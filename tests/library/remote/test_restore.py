@@ -1,7 +1,5 @@
 """Clients continue after a restore or a forced recovery, and fencing tokens never fall."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from copy import deepcopy

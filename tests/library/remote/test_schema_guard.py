@@ -1,7 +1,5 @@
 """What a client says about a member whose class has other parameters."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """One client serves all threads, event loops and forked children."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A busy client moves to the leader, and repeated stale reads need no request."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Oarlock's exceptions have pinned names on the wire, wherever their classes are defined."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

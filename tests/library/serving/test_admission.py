@@ -1,7 +1,5 @@
 """The order of one caller's commands."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from itertools import count

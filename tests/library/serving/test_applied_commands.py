@@ -1,7 +1,5 @@
 """`Replica.commands`: a listener gets each successful command, with its arguments and its result."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

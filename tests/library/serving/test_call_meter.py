@@ -1,7 +1,5 @@
 """A member counts and times its callers' calls, under the names of the class's methods and no others."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

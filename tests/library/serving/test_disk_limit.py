@@ -1,7 +1,5 @@
 """What a ready member admits when its disk is small. `tests.ready.test_small_disks` fills real ones."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """A member with more commands than it can apply, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The commands of recipes share commits, keep their order, and wake no more workers than necessary."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A client's retries and reads while the leader's entries wait for a slow link."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """`Rounds` leaves the event loop to others, and still evaluates every query that was marked."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

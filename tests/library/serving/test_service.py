@@ -1,7 +1,5 @@
 """What a member does with raw requests: rollbacks, the order of commands, optional connections, and tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -1,7 +1,5 @@
 """During a reload that upgrades Oarlock, the workers of two releases share one member."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

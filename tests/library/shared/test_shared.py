@@ -1,7 +1,5 @@
 """`Replica(…, shared=True)`: several processes of one machine use one member."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The workers of a shared member call it from their own threads and loops, on further connections."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

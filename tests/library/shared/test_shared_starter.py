@@ -1,7 +1,5 @@
 """A worker starts the process of a shared member, and a worker with older code connects to it first."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Three members and their clients, each in a process of its own, with any release."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

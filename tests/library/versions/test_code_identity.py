@@ -1,7 +1,5 @@
 """Which changes of a program count as an edit of a command."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 

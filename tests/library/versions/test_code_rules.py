@@ -1,7 +1,5 @@
 """The verdicts about members that run different code."""
 
-from __future__ import annotations
-
 import enum
 
 import pytest

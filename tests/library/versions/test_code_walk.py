@@ -1,7 +1,5 @@
 """Following all commands at once finds what following each by itself does, and looks at everything once."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A new cluster has the built-in locks and TTLs from its first command, and its members compare them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A new cluster runs its first command at the version of its class."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The clusters of old releases start with this one, and reach the newest feature level by themselves."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

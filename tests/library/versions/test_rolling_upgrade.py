@@ -1,7 +1,5 @@
 """A cluster of the previous release is upgraded under load, and rolls back."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.machine.levels import LEVEL

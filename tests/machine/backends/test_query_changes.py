@@ -1,7 +1,5 @@
 """A query leaves no change in the attributes that commands use."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress

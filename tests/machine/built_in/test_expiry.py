@@ -1,7 +1,5 @@
 """Hidden keys and the intake of a queue cannot be told from keys and items that were handled at once."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """In a session, each command is executed exactly once, however often it is sent."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -3,8 +3,6 @@
 Work is counted in executed lines and in freed objects, so the speed of the machine does not matter.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The entries and snapshots of a cluster with builds, as Oarlock 0.7 stores them."""
 
-from __future__ import annotations
-
 import pytest
 
 import oarlock

@@ -1,7 +1,5 @@
 """Encoding with a limit gives the usual bytes, or stops at the limit."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections import OrderedDict
 from dataclasses import dataclass

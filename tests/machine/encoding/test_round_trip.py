@@ -1,7 +1,5 @@
 """A command receives the submitted arguments unchanged on every member, or they are refused."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import datetime as dt

@@ -1,7 +1,5 @@
 """`Dict.values` leaves the checksum of a class as it was, and its results are translated all the same."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -1,7 +1,5 @@
 """The quick test for unknown fields accepts usual arguments, and never hides what the search would find."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Values that Oarlock 0.11 has stored under an alias, which it may have taken for another type."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

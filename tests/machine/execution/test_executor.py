@@ -1,7 +1,5 @@
 """What the leader decides before and while it runs a command."""
 
-from __future__ import annotations
-
 import oarlock
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable

@@ -4,8 +4,6 @@
 format. From then on, they stand for users' data and never change.
 """
 
-from __future__ import annotations
-
 import enum
 from contextlib import closing
 from dataclasses import dataclass

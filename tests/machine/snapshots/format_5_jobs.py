@@ -4,8 +4,6 @@
 this format.
 """
 
-from __future__ import annotations
-
 from oarlock.library.named.state.structures import Structures
 from tests.machine.snapshots.format_5 import NAMED, call, write
 

@@ -1,7 +1,5 @@
 """Caches and helpers, when a snapshot is verified or loaded."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """Snapshots that are derived from annotations, and the stored form of feature level 2."""
 
-from __future__ import annotations
-
 import enum
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Stored snapshots of format 5 open whole. `format_5` has the commands that led to them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.library.named.client.values import Values

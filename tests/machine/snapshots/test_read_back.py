@@ -1,7 +1,5 @@
 """A snapshot is only written if it brings the state back, and equal states have equal checksums."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

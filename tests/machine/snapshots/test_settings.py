@@ -1,7 +1,5 @@
 """Attributes that no command changes come from `__init__`."""
 
-from __future__ import annotations
-
 import logging
 import random
 import sys

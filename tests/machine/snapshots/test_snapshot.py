@@ -1,7 +1,5 @@
 """Storing and restoring the state of a state machine."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A large snapshot is decoded in slices, to the same state as in one piece."""
 
-from __future__ import annotations
-
 import enum
 import tracemalloc
 import weakref

@@ -1,7 +1,5 @@
 """Runs the source of a program whose class stores, takes and returns values of one annotation."""
 
-from __future__ import annotations
-
 import sys
 import typing
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 It prints the outcome of each case as a line of JSON. The last one stops the member.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import resource

@@ -1,7 +1,5 @@
 """Writes random annotations twice, with `type` aliases and without, together with values for them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Each value comes with a test of what may arrive. The tests restate the manual's 
 share no code with the gate.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import datetime as dt
 import enum

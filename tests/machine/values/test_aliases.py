@@ -1,7 +1,5 @@
 """A class means the same with `type` aliases as without them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

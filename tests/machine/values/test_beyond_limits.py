@@ -1,7 +1,5 @@
 """A value far beyond a limit gets an error that names the limit or the way out, and crashes no process."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

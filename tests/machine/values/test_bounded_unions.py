@@ -1,7 +1,5 @@
 """Types for which msgspec builds a decoder that crashes the process are read without one."""
 
-from __future__ import annotations
-
 import gc
 from dataclasses import dataclass
 from typing import Annotated, Any, NewType

@@ -1,7 +1,5 @@
 """Types can be prepared in any thread, even while another one forks."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

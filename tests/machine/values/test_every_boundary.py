@@ -1,7 +1,5 @@
 """At every boundary, a value arrives exactly or as a listed conversion, or is refused."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from random import Random
 

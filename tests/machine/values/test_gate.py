@@ -1,7 +1,5 @@
 """Subclasses and unions keep their classes, values that would change are refused, and stored ones load."""
 
-from __future__ import annotations
-
 import datetime as dt
 import enum
 import logging

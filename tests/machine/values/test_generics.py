@@ -1,7 +1,5 @@
 """The annotations of generic classes."""
 
-from __future__ import annotations
-
 import oarlock
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.values.generics import hints_of

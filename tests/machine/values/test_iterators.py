@@ -1,7 +1,5 @@
 """A model with a field that can only be read once is refused, because that field would arrive empty."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass

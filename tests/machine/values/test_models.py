@@ -1,7 +1,5 @@
 """Pydantic models are kept exactly as arguments, as results and in snapshots, or they are refused."""
 
-from __future__ import annotations
-
 import datetime as dt
 from dataclasses import dataclass
 from datetime import UTC, datetime

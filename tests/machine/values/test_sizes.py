@@ -1,7 +1,5 @@
 """Arguments that are far too large are refused before they are checked, and such a result is explained."""
 
-from __future__ import annotations
-
 import tracemalloc
 from contextlib import contextmanager
 from dataclasses import dataclass

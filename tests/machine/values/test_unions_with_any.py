@@ -1,7 +1,5 @@
 """msgspec decodes a union with `Any` or a type variable as `Any`, which changes no value in silence."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass

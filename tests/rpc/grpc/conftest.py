@@ -1,7 +1,5 @@
 """Run every test of this package that needs an event loop on both loops."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A small service on our server, with every kind of method, for any client."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Each call is counted once, however it ends, and those that are timed are a representative sample."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

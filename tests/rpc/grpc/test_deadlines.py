@@ -1,7 +1,5 @@
 """Deadlines of calls, grouped on the wheel."""
 
-from __future__ import annotations
-
 import asyncio
 
 from oarlock.rpc.grpc.deadlines import TimerWheel

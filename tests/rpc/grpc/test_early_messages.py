@@ -1,7 +1,5 @@
 """Streaming calls whose messages are answered without the handler while the client waits for each answer."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

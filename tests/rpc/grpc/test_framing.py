@@ -1,7 +1,5 @@
 """gRPC messages in a byte stream."""
 
-from __future__ import annotations
-
 import gzip
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Our server with Google's client (C-core)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

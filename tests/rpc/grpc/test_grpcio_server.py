@@ -1,7 +1,5 @@
 """Our client with Google's server (C-core)."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Requests over HTTP/2 that are not gRPC."""
 
-from __future__ import annotations
-
 import re
 
 import h2.events

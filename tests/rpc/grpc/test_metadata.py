@@ -1,7 +1,5 @@
 """Timeouts, status messages and metadata in headers."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Our client with our server: cases that foreign peers cannot show."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import gzip

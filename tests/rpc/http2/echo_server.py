@@ -2,8 +2,6 @@
 
 Start it with ``python -m tests.rpc.http2.echo_server``."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -5,8 +5,6 @@ it needs, and returns when it is done or the server has disconnected it. It rais
 server hangs. The caller checks that the server's memory stays within limits and that it still serves other
 clients: see `siege`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Connect our HTTP/2 connections with those of another library (`h2`) in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import h2.config

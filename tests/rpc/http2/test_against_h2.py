@@ -1,7 +1,5 @@
 """Both of our roles against `h2` in memory: another implementation of RFC 9113 checks ours."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """HTTP on real sockets: TLS, both protocols on one port, and graceful shutdown; on both event loops."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

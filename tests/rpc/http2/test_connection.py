@@ -1,7 +1,5 @@
 """HTTP/2 connections against handwritten frames: each rule of RFC 9113 that a peer can break."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

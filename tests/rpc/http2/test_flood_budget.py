@@ -1,7 +1,5 @@
 """The flood budget: bursts are allowed, work and time pay off strikes, and an excess ends the connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

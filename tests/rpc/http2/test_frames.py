@@ -1,7 +1,5 @@
 """Building frames as bytes."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import UsageError

@@ -1,7 +1,5 @@
 """Randomly changed frames: a connection answers or ends, but never raises or uses more memory."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

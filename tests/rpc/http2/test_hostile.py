@@ -1,7 +1,5 @@
 """Hostile clients: the server answers or disconnects them, limits its memory, and still serves others."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Header compression: the same results as the library, with a cache that is always correct."""
 
-from __future__ import annotations
-
 import pytest
 from hpack import Decoder as LibraryDecoder
 from hpack import Encoder as LibraryEncoder

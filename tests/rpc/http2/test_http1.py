@@ -1,7 +1,5 @@
 """The HTTP/1.1 server: where requests end, errors for invalid ones, and limits."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

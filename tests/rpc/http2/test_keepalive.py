@@ -1,7 +1,5 @@
 """Timeouts and keepalive of connections, with a clock that the test controls."""
 
-from __future__ import annotations
-
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.client_connection import ClientConnection
 from oarlock.rpc.http2.errors import ErrorCode

@@ -2,8 +2,6 @@
 
 They are a Debian package, so these tests are skipped on systems without it."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

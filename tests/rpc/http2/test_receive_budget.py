@@ -1,7 +1,5 @@
 """Large requests of one connection wait for each other."""
 
-from __future__ import annotations
-
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.receive_budget import ReceiveBudget
 from tests.rpc.http2.pump import REQUEST_BLOCK, OurServer, everything, parse

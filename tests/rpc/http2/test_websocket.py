@@ -1,7 +1,5 @@
 """WebSocket frames: any division into frames and packets gives the same messages, and limits hold."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 

@@ -3,8 +3,6 @@
 The behaviour of replicas is tested elsewhere; here a proposal is applied immediately.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Access control in the services of one member: both kinds of tokens, and a member that lags behind."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

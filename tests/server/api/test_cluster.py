@@ -3,8 +3,6 @@
 tests/integration/test_members.py compares refusals with a real etcd's.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Oarlock's errors on the wire: the codes and texts that etcd's clients know."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock import errors

@@ -1,7 +1,5 @@
 """Hand-encoded headers equal those of the protobuf library."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

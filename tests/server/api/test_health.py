@@ -1,7 +1,5 @@
 """gRPC's health checks, as probes use them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Member and cluster IDs equal those of a real etcd with the same flags."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

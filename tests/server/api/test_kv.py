@@ -1,7 +1,5 @@
 """The KV service of one member."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import NotLeader

@@ -1,7 +1,5 @@
 """A response may be larger than the memory that a member spends on it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tracemalloc

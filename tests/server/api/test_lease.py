@@ -1,7 +1,5 @@
 """The Lease service of one member. Time passes only when a test changes it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path

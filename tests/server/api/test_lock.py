@@ -1,7 +1,5 @@
 """Cases of the Lock service that tests/compat/test_lock_service.py cannot compare with a real etcd."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Compaction, hashes and snapshots over a real connection."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import threading

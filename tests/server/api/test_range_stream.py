@@ -1,7 +1,5 @@
 """`RangeStream` sends what `Range` returns, in parts that small clients accept."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How large batches of lease renewals become, and how long they wait, on a virtual clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

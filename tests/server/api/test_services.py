@@ -1,7 +1,5 @@
 """The services over a real connection. tests/compat compares ordinary answers with a real etcd's."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable

@@ -3,8 +3,6 @@
 The simulator judges the same rules in whole clusters, under faults (`oarlock.sim.workloads.etcd.renewals`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The Watch service over a real connection. tests/compat compares its answers with a real etcd's."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A store in a temporary directory, and a helper that applies commands to it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

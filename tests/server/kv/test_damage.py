@@ -1,7 +1,5 @@
 """A store whose file is damaged: reads and writes that meet the damage report it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any

@@ -1,8 +1,6 @@
 """Members that applied the same log are equal, even if they differ in batch sizes, free space, restarts,
 snapshots, and how far they have removed compacted history."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain

@@ -1,7 +1,5 @@
 """Commands that visit many keys: they run in a worker thread, with space reserved for them in advance."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

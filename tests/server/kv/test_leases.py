@@ -1,7 +1,5 @@
 """Leases in the replicated state. Tests set the cluster's clock, in milliseconds."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Paginated lists, counts and keys-only ranges: their results, and the number of keys that they visit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The format of the store does not depend on the environment."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Compares the store with a simple model: a dictionary of histories that is searched from start to end."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

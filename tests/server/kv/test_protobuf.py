@@ -1,7 +1,5 @@
 """What is put together from bytes equals what the protobuf library would write."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2

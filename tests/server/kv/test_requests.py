@@ -1,7 +1,5 @@
 """A decoded request is the same whichever way it was decoded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from random import Random
 

@@ -1,7 +1,5 @@
 """Revisions, versions, ranges and options, one claim per test. tests/compat compares with a real etcd."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

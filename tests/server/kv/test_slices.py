@@ -1,7 +1,5 @@
 """Slices of a store: members with equal history hash them equally, whenever they do it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from oarlock.machine.ports import Command

@@ -1,7 +1,5 @@
 """Disk space: what is in use, and how compaction, defragmentation and restarts free the rest."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

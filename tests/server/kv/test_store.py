@@ -1,8 +1,6 @@
 """The store's guarantees: it is always at exactly one point of the log, reports clear errors, and equals
 others."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -4,8 +4,6 @@
 that it is clear which checker must report it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A cluster clock that advances without a leader is detected on a member's own clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.raft import Entry, EntryKind, Raft, Role

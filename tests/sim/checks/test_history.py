@@ -1,7 +1,5 @@
 """Histories are judged, and an order of the log that contradicts real time is found."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.linearizability import REGISTER

@@ -1,7 +1,5 @@
 """Violations of each property of the logs, made by hand with real cores and impossible logs."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """State machines that should be equal but are not."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

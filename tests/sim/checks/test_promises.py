@@ -1,7 +1,5 @@
 """Promises that are made and broken by hand."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.raft import Configuration, Entry, Member, Raft

@@ -1,7 +1,5 @@
 """Stale reads, and leaders that violate a lease."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

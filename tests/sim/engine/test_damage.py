@@ -1,7 +1,5 @@
 """Production code always finds simulated bit rot."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Simulated disks: how long operations take, how they fail, and where a dying process stops."""
 
-from __future__ import annotations
-
 import errno
 import random
 from functools import partial

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from oarlock.sim.engine.event_log import CHATTY, LEGEND, EventLine, EventLog, legend

@@ -1,7 +1,5 @@
 """Faults of a plan that overlap each other."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.sim.engine.event_log import EventLog

@@ -1,7 +1,5 @@
 """The event loop of a simulated process: asyncio works, and the process can be killed and paused."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import AsyncIterator, Callable

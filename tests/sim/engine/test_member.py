@@ -1,7 +1,5 @@
 """Members live and die as processes do: each test is a whole simulation with one kind of trouble."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

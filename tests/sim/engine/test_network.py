@@ -1,7 +1,5 @@
 """The simulated network: the fate of packets and requests, and the reports of ended processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The operator: its requests while the cluster works, their bounds, and their outcomes."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable

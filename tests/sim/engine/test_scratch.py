@@ -1,7 +1,5 @@
 """Temporary directories of simulations are always removed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

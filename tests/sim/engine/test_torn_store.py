@@ -1,7 +1,5 @@
 """A power cut damages a store so that it still looks intact."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

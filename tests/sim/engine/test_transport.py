@@ -1,7 +1,5 @@
 """The simulated transport fulfils the contract of the port on virtual time, and adds some behaviour."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Iterator

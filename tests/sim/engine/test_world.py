@@ -1,7 +1,5 @@
 """Virtual time: order, jumps in time, cancellation, the end."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.sim.engine.world import Livelock, ScheduledCallback

@@ -4,8 +4,6 @@ With the nightly number of runs, the tolerances are several standard errors wide
 well.
 """
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """The duration of one election, exact to the microsecond where all latencies are equal."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

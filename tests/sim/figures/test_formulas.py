@@ -1,7 +1,5 @@
 """The dissertation's formulas give the numbers that it states, and others calculated by hand."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.sim.figures.formulas import (

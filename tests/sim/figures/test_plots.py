@@ -1,7 +1,5 @@
 """Tables and plots of a small run."""
 
-from __future__ import annotations
-
 import json
 from xml.etree import ElementTree
 

@@ -1,7 +1,5 @@
 """Answers that do not fit the order of the log are found, and others are accepted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

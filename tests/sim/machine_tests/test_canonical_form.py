@@ -1,7 +1,5 @@
 """Equal values have equal portraits, whatever their order and addresses, and differences are located."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import enum

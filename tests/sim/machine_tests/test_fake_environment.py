@@ -1,7 +1,5 @@
 """Each replica sees other surroundings, and the real ones are back when its code has run."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import random

@@ -1,7 +1,5 @@
 """The commands of a run are executed again: in other processes, and on restored machines."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The storm finds and explains mistakes in state machines, and accepts correct ones."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

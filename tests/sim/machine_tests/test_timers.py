@@ -1,7 +1,5 @@
 """`storm` fires timers, however far their deadlines are, and never with a time that has not come."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Random values have the requested type, and are within its bounds."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import random

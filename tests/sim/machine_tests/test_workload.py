@@ -1,7 +1,5 @@
 """Clients repeat commands only in sessions, where each command is executed once."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 

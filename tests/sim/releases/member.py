@@ -4,8 +4,6 @@ Each time that a member starts, the seed determines the release of its new proce
 and go back all the time, with their data, and under every fault.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ because their classes cross the border between a member and the simulator: the e
 state machine and a disk, the network, and the handshake, whose encoding the tests with real processes cover.
 """
 
-from __future__ import annotations
-
 import importlib
 import re
 import sys

@@ -5,8 +5,6 @@ previous release: an enum member or a struct of the same name, or a `View` of an
 the opposite, for arguments.
 """
 
-from __future__ import annotations
-
 import enum
 import inspect
 import sys

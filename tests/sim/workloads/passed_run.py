@@ -1,7 +1,5 @@
 """A simulation that has passed. Tests change what it has recorded, and have it judged again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

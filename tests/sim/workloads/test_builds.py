@@ -1,7 +1,5 @@
 """Deployments with builds under faults, and the planted bugs that the workload has to find."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The workload `named` finds planted bugs in job histories, consumers and subscriptions."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A member diverges and is repaired while remote clients hold locks, and the checks find planted bugs."""
 
-from __future__ import annotations
-
 import math
 from itertools import product
 from typing import Any

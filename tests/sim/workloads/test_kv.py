@@ -1,7 +1,5 @@
 """The verdict of the key-value workload notices changes in the results of a real run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

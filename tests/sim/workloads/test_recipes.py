@@ -1,7 +1,5 @@
 """Seeds draw the recipes with an operator's procedures, whose checks find planted bugs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The sessions workload: what its verdict notices, and the rules that its clients follow."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

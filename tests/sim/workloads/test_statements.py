@@ -1,7 +1,5 @@
 """Random SQLite commands under faults, and a planted bug against each rule of `execution.on_leader`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Timers under faults and deployments, and the planted bugs that the workload has to find."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The workload `named` finds planted bugs in transactions, keys and budgets."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

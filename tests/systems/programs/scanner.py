@@ -5,8 +5,6 @@ A line of input starts it, and the next one pauses it: it releases all files, an
 It exits at the end of its input.
 """
 
-from __future__ import annotations
-
 import _winapi
 import os
 import random

@@ -1,7 +1,5 @@
 """`oarlock auth …`: enables and disables authentication."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

@@ -1,7 +1,5 @@
 """`oarlock bench`: measures throughput and latency of any etcd v3 endpoint."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

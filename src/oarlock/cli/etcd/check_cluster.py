@@ -1,7 +1,5 @@
 """`oarlock check perf` and `check datascale`: measure performance and memory use, as etcdctl does."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Creates the client for a CLI command from options such as `--endpoints`, and sends the command's RPCs."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

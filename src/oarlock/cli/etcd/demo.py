@@ -6,8 +6,6 @@ With `--check`, the demo kills the members under load, verifies that no write wa
 `oarlock.cli.etcd.demo_lab`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from contextlib import AsyncExitStack

@@ -5,8 +5,6 @@ check then kills and restarts all three members. Finally, every acknowledged wri
 member's local data, and the members' contents are compared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import sys

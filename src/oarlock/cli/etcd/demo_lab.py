@@ -1,7 +1,5 @@
 """`oarlock demo --lab`: a page that shows the demo's members, with buttons to kill, pause and start them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """DNS SRV discovery for `--discovery-srv`."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import click

@@ -1,7 +1,5 @@
 """`oarlock endpoint status`, `health` and `hashkv`: queries each server separately, as etcdctl does."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

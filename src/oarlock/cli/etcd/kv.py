@@ -4,8 +4,6 @@ Keys and values are treated as raw bytes, both in the arguments and in the outpu
 `get_request` and `del_request` build a request from a command's parameters.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`oarlock move-leader`: transfers leadership to another member."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

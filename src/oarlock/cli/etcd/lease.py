@@ -1,7 +1,5 @@
 """`oarlock lease …`: grants, renews, lists and revokes leases."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from typing import Any

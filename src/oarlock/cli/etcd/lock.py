@@ -1,7 +1,5 @@
 """`oarlock lock` and `oarlock elect`: distributed locks and leader elections."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Sequence

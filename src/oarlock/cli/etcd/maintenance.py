@@ -1,7 +1,5 @@
 """`oarlock alarm …`, `defrag`, `hashkv` and `snapshot …`: maintenance of the members' stores."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

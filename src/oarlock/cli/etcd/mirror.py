@@ -5,8 +5,6 @@ revision becomes one transaction at the destination, in order. Every step is ide
 indefinitely while a cluster is unavailable.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """`oarlock role …`: manages roles and their permissions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -4,8 +4,6 @@ The command accepts etcd's flags in Go's syntax. The flags are parsed by `oarloc
 click.
 """
 
-from __future__ import annotations
-
 import os
 
 import click

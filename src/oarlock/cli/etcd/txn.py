@@ -12,8 +12,6 @@ otherwise. Each item is one line, and an empty line ends each list::
 
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`oarlock user …`: manages users, their passwords and their roles."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -5,8 +5,6 @@ the words after `--` before click parses the command line, because click would m
 `oarlock watch`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

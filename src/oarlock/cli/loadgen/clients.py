@@ -7,8 +7,6 @@ Streaming clients have one stream and one task each. A `KeepAliveClient` renews 
 `WatchClient` receives the changes that a few other clients write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

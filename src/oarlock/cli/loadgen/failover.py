@@ -8,8 +8,6 @@ sent before the kill are ignored. If the leader shuts down cleanly, the result i
 acknowledgement.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

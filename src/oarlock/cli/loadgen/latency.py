@@ -1,7 +1,5 @@
 """Latency percentiles, computed exactly from all measured latencies."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Runs a benchmark with many clients over several connections, and measures throughput and latency."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import time

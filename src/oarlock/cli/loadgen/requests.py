@@ -4,8 +4,6 @@ All requests of one benchmark are the same except for the key. Splicing the key 
 faster than building and encoding a message per request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import groupby
 from random import Random

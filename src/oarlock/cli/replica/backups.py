@@ -1,7 +1,5 @@
 """`oarlock replica backup` and `restore`, and the description of a backup."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

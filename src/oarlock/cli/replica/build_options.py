@@ -1,7 +1,5 @@
 """The options `--build` and `--no-build` of the commands that run a member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal
 

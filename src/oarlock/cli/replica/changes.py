@@ -1,7 +1,5 @@
 """`oarlock replica delete`, `unlock` and `limit`: take data or locks away, and set the limits on sizes."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, cast

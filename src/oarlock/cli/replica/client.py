@@ -1,7 +1,5 @@
 """What the commands of `oarlock replica` that act as a client share: options, JSON arguments, questions."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The commands of `oarlock replica` that create, run and change a cluster of ready members."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`oarlock replica`: calls, backs up, restores and upgrades a member that runs as an `oarlock.Replica`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

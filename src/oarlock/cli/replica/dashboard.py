@@ -1,7 +1,5 @@
 """`oarlock replica dashboard`: serves the page of `oarlock.ready.dashboard`."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from typing import Any
 

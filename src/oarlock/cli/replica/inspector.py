@@ -1,7 +1,5 @@
 """`Inspector`: a client for the commands with which operators read and change named structures."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager

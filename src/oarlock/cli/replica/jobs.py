@@ -1,7 +1,5 @@
 """`oarlock replica jobs` and `retry`: show why a queue is stuck, and run its jobs again."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The commands and the earlier states of a `Replica`, for `oarlock inspect` and `oarlock replica backup`."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

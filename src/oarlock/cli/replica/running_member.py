@@ -1,7 +1,5 @@
 """`oarlock replica status` and `remove` for a member that is running in a data directory on this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

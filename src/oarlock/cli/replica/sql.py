@@ -1,7 +1,5 @@
 """`oarlock replica sql`: reads and corrects the tables of a member that is running on this machine."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Renders the rows of `oarlock replica sql`, a batch at a time. Their texts are untrusted."""
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -1,7 +1,5 @@
 """`oarlock replica tie-breaker`: runs a member that only helps a program's members to form a majority."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`oarlock replica get` and `set`: read and write the values of named structures as JSON."""
 
-from __future__ import annotations
-
 import json
 import math
 import sys

@@ -4,8 +4,6 @@ Exit codes: 0 linearizable, 1 not linearizable, 2 usage error or invalid history
 timeout. `check perf` and `check datascale`, which measure a cluster, are in `oarlock.cli.etcd.check_cluster`.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import time

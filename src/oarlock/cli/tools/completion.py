@@ -1,7 +1,5 @@
 """`oarlock completion`: prints a shell completion script."""
 
-from __future__ import annotations
-
 import click
 
 from oarlock.cli import oarlock

@@ -5,8 +5,6 @@ A member serves `/status` even without a leader or a quorum. The status lists al
 reachable endpoint is enough to find them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`oarlock inspect`: shows what a data directory or a backup contains, without changing it."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`oarlock lab`: serves a page that shows Raft at work, and checks the rules that a learner has written."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

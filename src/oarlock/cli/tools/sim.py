@@ -1,7 +1,5 @@
 """`oarlock sim`: runs, replays and minimizes simulations, and reproduces figures of the Raft dissertation."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """`oarlock sim figures`: reproduces the Raft dissertation's measurements and compares the results."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Shows the progress of many simulations: in a status line on a terminal, and otherwise every 15 seconds."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Self

@@ -1,7 +1,5 @@
 """`oarlock version`: prints the versions of Oarlock, the etcd API and Python."""
 
-from __future__ import annotations
-
 import platform
 from importlib.metadata import version
 

@@ -5,8 +5,6 @@ program running. A forked child has no copy of the thread, and starts its own if
 by the process ID, because uWSGI forks without running Python's fork handlers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging

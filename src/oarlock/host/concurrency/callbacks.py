@@ -4,8 +4,6 @@ Calling an `async def` or a generator function only creates an object. A caller 
 would acknowledge work that was never done.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Cleanups that survive the cancellation of their caller."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any

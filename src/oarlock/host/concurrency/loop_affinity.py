@@ -5,8 +5,6 @@ sent, but its response would be lost. Loop-bound objects therefore check that ea
 event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable

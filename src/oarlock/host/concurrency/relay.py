@@ -1,7 +1,5 @@
 """`relay`: awaits a coroutine on the event loop of another thread."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """Chooses the event loop for the processes that belong to Oarlock, and not to an application."""
 
-from __future__ import annotations
-
 import asyncio
 
 from oarlock.host.concurrency.threads import has_greenlets

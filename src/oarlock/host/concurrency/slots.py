@@ -4,8 +4,6 @@ Each release of an `asyncio.Semaphore` passes over the waiters that were woken b
 overloaded member refuses a thousand calls at once, that stalls their event loop, and its leases with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 

@@ -4,8 +4,6 @@ The process still ends by the signal, as it would have without Oarlock. A progra
 own, or that ignores the signal, is not affected.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -5,8 +5,6 @@ in every other greenlet, and would stall whenever any greenlet blocks. Under gev
 runs in a native thread. Results return through the caller's gevent hub, so other greenlets keep running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

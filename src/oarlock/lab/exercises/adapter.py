@@ -1,7 +1,5 @@
 """Translates between the core's objects and the plain values of the learner's functions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ to find the call that decided a failure. The tests check that the core behaves e
 without, except that `progress_after_reply` backtracks by single entries, as the paper does.
 """
 
-from __future__ import annotations
-
 
 def handle_term(current_term: int, message_term: int) -> str:
     if message_term > current_term:

@@ -3,8 +3,6 @@
 The edits call `oarlock.lab.exercises.adapter.Adapter`, which is named `learner` in the edited code.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

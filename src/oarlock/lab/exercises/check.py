@@ -4,8 +4,6 @@ This module runs the learner's code and patches the core. Only `oarlock.lab.exer
 worker of the static site import it, never a server.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Callable, Iterator, Sequence

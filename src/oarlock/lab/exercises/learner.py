@@ -3,8 +3,6 @@
 This is no sandbox: the code is the learner's own, and runs with the learner's rights.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import io

@@ -1,7 +1,5 @@
 """Says in a sentence what each of the lab's commands does, so that a counterexample can be read alone."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oarlock.lab.commands import OPTIONS, Command

@@ -1,7 +1,5 @@
 """Checks a learner's file in a subprocess, because the check runs that code and patches the core."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Presents verdicts: as text for the terminal, and as JSON for the lab's page. Runs no learner's code."""
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 from collections.abc import Iterator, Sequence

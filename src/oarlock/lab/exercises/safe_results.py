@@ -9,8 +9,6 @@ Timers and `next_index` cannot endanger an entry, and the core's pre-vote and pi
 with them. The results that would disrupt a cluster without those extensions raise `Disruptive`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oarlock.lab.exercises import answers

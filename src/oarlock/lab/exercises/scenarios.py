@@ -4,8 +4,6 @@ A scenario is a list of the lab's commands, after which a majority is running an
 scenario that fails is the one that the learner sees, so the most instructive ones come first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from itertools import count

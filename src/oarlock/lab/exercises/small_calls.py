@@ -5,8 +5,6 @@ These calls reveal an unsafe or slow result even where the runs do not look. A f
 rules that only go a limited number of steps at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from itertools import combinations, combinations_with_replacement, product

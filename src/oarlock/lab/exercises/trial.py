@@ -3,8 +3,6 @@
 Beyond the lab's safety properties, a trial checks progress and a few promises of a single member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

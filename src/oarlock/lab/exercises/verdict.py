@@ -1,7 +1,5 @@
 """The result of checking one of a learner's functions. The terminal and the page show the same fields."""
 
-from __future__ import annotations
-
 import reprlib
 from typing import Literal
 

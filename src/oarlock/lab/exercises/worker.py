@@ -5,8 +5,6 @@ one line. If the code hangs outside a loop of its own, as in `time.sleep`, the p
 exits.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import io
 import os

@@ -1,7 +1,5 @@
 """Short lessons about Raft. Each lesson simulates a cluster that runs the production Raft core."""
 
-from __future__ import annotations
-
 from oarlock.lab.lessons import basics, operations, safety
 from oarlock.lab.lessons.lesson import Lesson, Scene, Step
 

@@ -4,8 +4,6 @@ These lessons explain each technical term and on-screen symbol before using it, 
 `tests/lab/browser/test_novice.py` checks.
 """
 
-from __future__ import annotations
-
 from oarlock.lab.lessons.lesson import Lesson, Scene, Step
 
 _ONE_SERVER = Scene(

@@ -1,7 +1,5 @@
 """The structure of a lesson. A lesson consists of scenes, and each scene is a simulation with captions."""
 
-from __future__ import annotations
-
 import msgspec
 
 Commands = tuple[tuple[float, str], ...]

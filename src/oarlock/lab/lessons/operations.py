@@ -1,7 +1,5 @@
 """Lessons about the extensions that a production cluster needs."""
 
-from __future__ import annotations
-
 from oarlock.lab.lessons.lesson import Lesson, Scene, Step
 
 _PRE_VOTE = Scene(

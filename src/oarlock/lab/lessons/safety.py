@@ -1,7 +1,5 @@
 """Lessons about the rules that keep committed entries safe."""
 
-from __future__ import annotations
-
 from oarlock.lab.lessons.lesson import Lesson, Scene, Step
 
 _WHO_MAY_WIN = Scene(

@@ -8,8 +8,6 @@ A cluster only gets its history ID once all its members have met. Until then, a 
 backups: the incarnation of one of its initial members. Its later backups succeed those, as after a restore.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from itertools import chain, pairwise

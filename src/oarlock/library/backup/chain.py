@@ -4,8 +4,6 @@ Pieces may overlap, and those of a copy of the cluster may lie among them. So an
 every piece that has its index has been compared.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

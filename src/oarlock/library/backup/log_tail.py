@@ -4,8 +4,6 @@ The core keeps too few entries for a whole interval, and reading them from the d
 keeping them. The tail is only in memory, so no store can make it fill a disk.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

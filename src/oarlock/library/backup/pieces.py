@@ -3,8 +3,6 @@
 docs/internals/log-shipping.md describes the format.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """The files in a directory, or below a URL of fsspec. Everything here blocks."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """`restore`: creates a member of a new cluster from a backup, a location of backups, or a SQLite file."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping

@@ -1,7 +1,5 @@
 """`roll_forward`: computes the state that a backup and the pieces after it lead to, as another backup."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing

@@ -5,8 +5,6 @@ the next command, because it keeps the checksums of an unchanged state. So this 
 and asks its peers with the request of that check, which all releases answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -1,7 +1,5 @@
 """What s3fs needs beyond fsspec's interface."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from functools import cache

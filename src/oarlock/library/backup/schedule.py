@@ -6,8 +6,6 @@ that it is writing. So a member that stands by or cannot reach the store is pass
 two members that write at once do no harm.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

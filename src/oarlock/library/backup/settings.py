@@ -1,7 +1,5 @@
 """`Backups`: where and how often a cluster writes its backups."""
 
-from __future__ import annotations
-
 import math
 import os
 from typing import TYPE_CHECKING

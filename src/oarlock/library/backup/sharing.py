@@ -4,8 +4,6 @@ Equal settings prove nothing, because a path may lead to a directory of each hos
 each other the newest backup that they have found, and look for it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oarlock.library.backup.catalog import Catalog

@@ -8,8 +8,6 @@ If no member has the entries that follow the last piece, or other code runs the 
 restore cannot get past that point. The pieces then go on after it, and a backup is due at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """`Site`: where a cluster runs. Nothing else tells a copy of a cluster from its successor."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from oarlock.library.identity import BootstrapArguments

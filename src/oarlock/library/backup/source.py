@@ -1,7 +1,5 @@
 """`StoreSource`: tells a member without data what its backups' location has, and restores from there."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

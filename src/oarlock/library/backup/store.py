@@ -1,7 +1,5 @@
 """`BackupStore`: lists, adds and prunes the backups and pieces at a location, away from the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import secrets

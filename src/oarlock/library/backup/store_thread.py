@@ -4,8 +4,6 @@ A driver may block for ever, and nothing can interrupt a thread. So the driver r
 lock of the member and writes none of its files, and the caller waits for it only so long.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue

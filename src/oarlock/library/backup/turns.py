@@ -1,7 +1,5 @@
 """What the schedule of the backups and that of the log have in common: what to save, and who goes first."""
 
-from __future__ import annotations
-
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.versions import BUILT_IN
 from oarlock.raft import NodeId

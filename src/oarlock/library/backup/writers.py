@@ -1,7 +1,5 @@
 """Describes the code that has run the commands of a piece, and compares it with the code that restores it."""
 
-from __future__ import annotations
-
 from zlib import crc32
 
 from oarlock.library.backup.pieces import Writer

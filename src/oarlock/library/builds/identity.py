@@ -8,8 +8,6 @@ On SQLite, the automatic build is the version of the class. Only the leader runs
 cannot make the members differ. What has to be prevented is that code meets the tables of another version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from decimal import getcontext

@@ -1,7 +1,5 @@
 """`ProgramFiles`: finds the source files on which commands depend, without importing any."""
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Container, Iterable, Iterator

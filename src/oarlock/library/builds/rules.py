@@ -6,8 +6,6 @@ no answer. The exceptions are `must_open` and `first_unclaimed`, with which auto
 named one would wait.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Mapping
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Logged statements are for every build. A member that applies them always has a state of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import repeat

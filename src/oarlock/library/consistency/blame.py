@@ -13,8 +13,6 @@ states must have been equal since the last one, and a refusal ends with the next
 the code cannot explain it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`CheckedMachine`: records checksums of what a member applies, and has its replay verified."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

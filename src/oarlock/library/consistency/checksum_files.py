@@ -9,8 +9,6 @@ The files also say how the cluster clock relates to the wall clock, which tells 
 which epoch it ran in. Readers skip the kinds of records that they do not know.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -1,7 +1,5 @@
 """The out-of-band messages in which members exchange the checksums of their results and states."""
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.machine.fingerprints import SUM_BYTES

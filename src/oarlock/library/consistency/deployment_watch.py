@@ -7,8 +7,6 @@ The repair of undeclared edits is frozen: it gets no further cases, because buil
 that it could only repair afterwards.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from contextlib import suppress

@@ -8,8 +8,6 @@ All members can halt at once, so these results are spared, which differ in corre
 - that of a command that measures a duration.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Checksums of the built-in locks and of the TTLs, which are not part of a state machine's `snapshot`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from zlib import crc32
 

@@ -3,8 +3,6 @@
 No checksum of the code shows every edit, so the leader sends every empty member a recent snapshot.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from oarlock.library.consistency.checked_machine import CheckedMachine

@@ -1,7 +1,5 @@
 """`OutsideState`: finds what commands depend on, although a derived snapshot would not hold it."""
 
-from __future__ import annotations
-
 import enum
 import gc
 from collections.abc import Callable, Collection, Iterator

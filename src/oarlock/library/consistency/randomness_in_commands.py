@@ -5,8 +5,6 @@ for the caller. What is certain is refused. What only a name suggests is a warni
 `oarlock.machine.analysis.randomness`, this search stays quiet about everything else.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections import defaultdict

@@ -6,8 +6,6 @@ fetched snapshot is newer than the member's applied index, so the command that c
 run again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

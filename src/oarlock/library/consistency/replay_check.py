@@ -17,8 +17,6 @@ A canary that returns to the majority's code is never refused: see `RecordedChec
 Logged statements do not depend on the code. Their replay is only verified with another version of SQLite.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from contextlib import closing

@@ -17,8 +17,6 @@ majority, because each member has run the new code since its own restart. If tha
 adopt the state of the member that has run it longest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

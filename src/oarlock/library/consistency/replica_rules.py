@@ -4,8 +4,6 @@
 and acts on these rules.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence

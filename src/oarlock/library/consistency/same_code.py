@@ -3,8 +3,6 @@
 A follower that needs any other entry gets a snapshot: see `oarlock.runtime.snapshot_writer`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Self

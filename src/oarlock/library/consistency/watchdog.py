@@ -3,8 +3,6 @@
 Commands run on the event loop, so only another thread can report a command that hangs.
 """
 
-from __future__ import annotations
-
 import logging
 
 from oarlock.host.concurrency.threads import stack_of, start_thread, unpatched

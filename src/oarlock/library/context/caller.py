@@ -4,8 +4,6 @@ A query in its caller's task has them by itself. A watch runs its query later, s
 No variable can follow a query to another process.
 """
 
-from __future__ import annotations
-
 import decimal
 import sys
 from collections.abc import Callable, Hashable

@@ -1,7 +1,5 @@
 """`variables_held_by`: finds the context variables of the application, whichever code reads them."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import deque

@@ -3,8 +3,6 @@
 SQLAlchemy has no public list of listeners, so this reads its registry, and finds none if that changes.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Container, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Looks into the statements and session factories of SQLAlchemy that the application has."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from typing import Any

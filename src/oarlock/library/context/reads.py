@@ -3,8 +3,6 @@
 Only the application's code counts. In doubt, a query reads a variable.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable, Iterable, Iterator

@@ -4,8 +4,6 @@ That is how a value reaches a query in another process, so such a query must not
 only sets the variable for one of its statements, or only under a condition, still depends on its caller.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Iterator

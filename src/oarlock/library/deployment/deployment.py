@@ -1,7 +1,5 @@
 """`Deployment`: runs a member's duties in a deployment, and gets the state to the members that need it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

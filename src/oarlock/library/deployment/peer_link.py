@@ -1,7 +1,5 @@
 """`PeerLink`: makes a member the client of another one, which executes its calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """`PeerService`: executes the calls that members with another build forward."""
 
-from __future__ import annotations
-
 from oarlock.library.deployment.roster import Roster
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, VERSION, Heartbeat, frame
 from oarlock.library.serving.connection import Connection

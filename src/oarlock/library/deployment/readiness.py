@@ -1,7 +1,5 @@
 """`Readiness`: says whether a deployment may go on after this member, and why calls have to wait."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@ A logged upgrade that fails would leave a log that no code can replay. A rehears
 a crash in the middle of it changes nothing either.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

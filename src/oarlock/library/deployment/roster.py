@@ -1,7 +1,5 @@
 """`Roster`: tells the members about each other's builds, and who has the state."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

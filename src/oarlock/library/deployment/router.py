@@ -1,7 +1,5 @@
 """`Router`: runs each call on this member if its build is in force, and forwards it otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

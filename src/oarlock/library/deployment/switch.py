@@ -8,8 +8,6 @@ A member that fails at step 2 no longer counts for the majority, and so the buil
 cluster logs statements, all members have the state, and no snapshot is written or loaded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

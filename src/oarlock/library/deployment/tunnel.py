@@ -8,8 +8,6 @@ This module is frozen, and gets no second user, because it repeats TCP's work in
 stays because released members forward their calls through it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from itertools import count

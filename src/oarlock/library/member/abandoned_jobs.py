@@ -1,7 +1,5 @@
 """`AbandonedJobs`: logs the jobs that a queue buries by itself, which no worker hears of."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

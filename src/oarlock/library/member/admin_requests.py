@@ -5,8 +5,6 @@ File permissions provide the access control, so no port has to be protected. The
 a member ends with a hyphen and that member's ID. The request `sql` names a file in that way: see `sql_file`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

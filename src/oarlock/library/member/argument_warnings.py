@@ -1,7 +1,5 @@
 """Warns about arguments of a `Replica` that are valid, but do not do what they seem to."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Starts the member of a `Replica`: a `Node` with the state machine and the monitoring pages."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

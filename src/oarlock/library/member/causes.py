@@ -1,7 +1,5 @@
 """Encodes the exception of a logged command as a shared member does for its workers."""
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.decoders import msgpack_decoder

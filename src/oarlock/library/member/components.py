@@ -1,7 +1,5 @@
 """`Components`: connects what a library member runs on its `Runtime`, also in the simulator."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """Converts a database from Oarlock 0.7, whose commands run on every member, to one that logs statements."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

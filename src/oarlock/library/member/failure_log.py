@@ -4,8 +4,6 @@ A program refuses a call with a `raise` statement, and knows what it has changed
 exception has struck at a place that the program has not chosen.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ On reload, a web server starts the new worker while the old worker is still fini
 worker failed instead of waiting, gunicorn would shut down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

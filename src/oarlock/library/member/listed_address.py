@@ -1,7 +1,5 @@
 """Finds the address at which DNS lists this machine, which need not be that of its default route."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

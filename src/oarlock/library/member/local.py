@@ -1,7 +1,5 @@
 """`LocalAccess`: runs a member in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

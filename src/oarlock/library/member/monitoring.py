@@ -5,8 +5,6 @@ its monitoring address as its client URL in the cluster configuration. A tool ca
 members from a single address.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack

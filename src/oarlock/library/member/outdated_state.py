@@ -1,7 +1,5 @@
 """`OutdatedState`: keeps a program from reading the attributes of a member that stands by."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -5,8 +5,6 @@ Every member sends each other member an out-of-band message once a second: see
 there is no leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from oarlock.raft import NodeId

@@ -1,7 +1,5 @@
 """`Safeguards`: the background tasks that keep a member consistent while its state machine's code changes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

@@ -5,8 +5,6 @@ writes one when its state has shrunk, so that a start does not load what was del
 disk, so they have a budget.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Sized

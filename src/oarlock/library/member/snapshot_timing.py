@@ -1,7 +1,5 @@
 """`SnapshotTiming`: decides when a member writes a snapshot that the size of its log does not ask for."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -7,8 +7,6 @@ it, however they end. The command holds a lock on it, by which the member knows 
 The rows are in frames of MessagePack, each after its kind and size.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import struct

@@ -1,7 +1,5 @@
 """`SqlRequests`: the member's side of `oarlock replica sql`. Only the data directory leads here."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Callable

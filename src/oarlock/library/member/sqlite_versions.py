@@ -11,8 +11,6 @@ If every member waits for another, no version is left that could do better. They
 `ReplayCheck` compares the rows with their stored checksums.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

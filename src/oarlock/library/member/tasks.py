@@ -1,7 +1,5 @@
 """`Tasks`: runs the background tasks of a member, and stops the member if one of them fails."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack

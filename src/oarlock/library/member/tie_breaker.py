@@ -4,8 +4,6 @@ A tie-breaker has to campaign like any voter: if it has the longest log, nobody 
 leads until another voter has caught up. A shared member is in the same position until it has a worker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

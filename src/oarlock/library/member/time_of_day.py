@@ -9,8 +9,6 @@ a failure of its sender. That matters, because the leader's failure is how a wro
 lead. A delay can only make an answer seem earlier, which fires no timer early.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

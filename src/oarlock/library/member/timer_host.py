@@ -1,7 +1,5 @@
 """`MemberTimers`: decides whether a library member fires the timers, and runs their calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from oarlock.library.member.time_of_day import TimeOfDay

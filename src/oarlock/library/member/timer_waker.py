@@ -4,8 +4,6 @@ The runtime checks each condition that somebody waits for after every step of th
 one condition, and one timer of the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -8,8 +8,6 @@ So a deadline only counts as passed once a committed entry has a later timestamp
 timestamp. No later entry can have an earlier one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

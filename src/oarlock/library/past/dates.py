@@ -6,8 +6,6 @@ Each measurement is therefore an upper bound for the entries up to it, but only 
 lower bound for the entries after it.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from itertools import accumulate

@@ -7,8 +7,6 @@ difference. So the commands that follow the last equal checksum must also have t
 Logged statements need no code at all: see `Past.database_class`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Container, Iterator
 from contextlib import closing, contextmanager, suppress

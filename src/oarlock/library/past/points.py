@@ -1,7 +1,5 @@
 """Finds the log index that a user means by a time, a marker, or an index from `Replica.commands`."""
 
-from __future__ import annotations
-
 import logging
 import math
 import re

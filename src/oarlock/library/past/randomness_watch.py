@@ -3,8 +3,6 @@
 Two runs cannot show that, because they agree on today's date, and often on the toss of a coin.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ Each run is rolled back. Only the logged statements change the state, so a comma
 not spoil the comparison of later ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import zip_longest
 from typing import Any, NamedTuple, cast

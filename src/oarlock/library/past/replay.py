@@ -1,7 +1,5 @@
 """`replay`: applies the log of a `Replica` again, to try new code on it or to get an earlier state."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import closing

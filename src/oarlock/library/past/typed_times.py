@@ -1,7 +1,5 @@
 """Reads a time as people and `date` write it. Whatever could mean two moments is refused."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo

@@ -8,8 +8,6 @@
     await replica.part(shop.orders).take().run(handle)    # one item after another, for ever
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """`JobSource`: the calls with which a `Job` uses its queue, and their form for the battery `Queue`."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable
 from typing import Any

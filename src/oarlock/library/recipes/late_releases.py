@@ -4,8 +4,6 @@ A lease only runs out while the cluster has a leader, so the next caller would o
 TTL afterwards. A release names its owner, and no two holds have the same one, so it cannot end a later hold.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

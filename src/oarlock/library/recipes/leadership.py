@@ -12,8 +12,6 @@ briefly acts as if it were still the leader. Pass the fencing token to whatever 
 database. Each new leader has a higher token, so the database can reject writes from a deposed leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from types import TracebackType
@@ -44,7 +42,7 @@ class ReplicaLeadership:
             the epoch.
     """
 
-    _runtime: Runtime
+    _runtime: "Runtime"  # noqa: UP037 (`inspect.get_annotations` would evaluate the name)
     _block: asyncio.Timeout
     """Cancels the block. This timeout fires only when the leadership is lost."""
     _loss: asyncio.Task[LeadershipLost]

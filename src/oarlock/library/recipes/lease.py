@@ -9,8 +9,6 @@ that they call only await requests and `_on_loop`, and only catch Oarlock's exce
 from a signal handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from abc import ABC, abstractmethod

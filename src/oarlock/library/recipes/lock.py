@@ -8,8 +8,6 @@
     await replica.lock("scheduler").run(schedule)    # runs on one machine at a time
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

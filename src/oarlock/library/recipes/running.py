@@ -1,7 +1,5 @@
 """Runs the job of a leader or of a lock's holder: a coroutine on the event loop, a function in a thread."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import inspect

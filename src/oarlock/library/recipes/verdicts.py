@@ -1,7 +1,5 @@
 """What becomes of a job after an attempt. `Job` and `Consumer` both decide that here."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any, Literal
 

@@ -6,8 +6,6 @@
         configure(limit)
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

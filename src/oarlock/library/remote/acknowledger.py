@@ -4,8 +4,6 @@ Members keep a session's results until its next command acknowledges them, and t
 share one limit. So a client that has nothing else to send uses a command that does nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

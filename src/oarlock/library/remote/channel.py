@@ -1,7 +1,5 @@
 """`Channel`: an asyncio connection to a member, on which any number of requests run concurrently."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """`connect`: calls a cluster's state machine from any machine, without being a member."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Generator, Sequence
 from pathlib import Path

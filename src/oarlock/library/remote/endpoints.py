@@ -1,7 +1,5 @@
 """`Endpoints`: where a remote client finds the members, and how it proves who it is."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ The members of a group, and the errors of Pydantic's `ValidationError`, are the 
 that does not know that name ignores it, like all that begin with two underscores.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress

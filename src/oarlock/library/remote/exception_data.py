@@ -5,8 +5,6 @@ tables, and the enums, named tuples, dataclasses and exceptions that the receive
 imports nothing, and calls no `__init__`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import operator

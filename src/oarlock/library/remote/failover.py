@@ -5,8 +5,6 @@ members' endpoints from the heartbeats. A busy client moves to the leader, which
 calls. The process's blocking calls follow the link, so that all its calls agree on the member.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

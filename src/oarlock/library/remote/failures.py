@@ -9,8 +9,6 @@ Each argument and attribute is sent as a scalar or as text. If it is data, it is
 (`oarlock.library.remote.exception_data`), and the text is for a client that cannot rebuild it.
 """
 
-from __future__ import annotations
-
 import builtins
 import sys
 from collections.abc import Collection, Mapping

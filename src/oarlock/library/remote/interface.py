@@ -4,8 +4,6 @@ Such a caller only encodes calls and decodes results. So it needs neither a `Mac
 snapshots, and for the named structures it only works out the signatures of the methods that it calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import MethodType

@@ -1,7 +1,5 @@
 """Calls a method by its name, with arguments in JSON, for tools that lack the state machine's class."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -9,8 +9,6 @@ An exception from a signal handler may arrive anywhere here. It must propagate, 
 `Exception` or `OSError`, and a socket is only used again if its last exchange was completed.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import time

@@ -1,7 +1,5 @@
 """`Line`: holds a client's commands while it has no member for them, so that none overtakes another."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ If the connection is lost, the pending commands are retried on the next one, pos
 session ensures that no command is executed twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -9,8 +9,6 @@ with such a command is closed before any other command runs, and after such a co
 ones use the link too.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`SchemaGuard`: keeps a client from misreading or erasing what a member with another class stores."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import NamedTuple

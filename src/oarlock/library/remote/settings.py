@@ -1,7 +1,5 @@
 """Finds a client's cluster and credentials: in its arguments, in a file, or in the environment."""
 
-from __future__ import annotations
-
 import base64
 import os
 import re

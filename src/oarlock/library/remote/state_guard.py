@@ -1,7 +1,5 @@
 """Blocks reads of a state machine's attributes in a process that does not hold the state."""
 
-from __future__ import annotations
-
 import types
 from collections.abc import Callable
 from functools import cache

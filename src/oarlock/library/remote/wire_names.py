@@ -7,8 +7,6 @@ A new class needs an entry, and a name that no other class has.
 The errors of `oarlock.server` have no entries, because they travel as etcd's status codes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import cast
 

@@ -7,8 +7,6 @@ Under overload, the obstacle is a full window (`oarlock.runtime.apply_pace`). Th
 where it can still be refused, and where renewals can pass it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left, insort
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """`CallMeter`: counts and times the calls of one member's callers, for each method of the class."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import repeat

@@ -4,8 +4,6 @@ An ordinary command or query is answered from the runtime's callback. A request 
 to wait for something else, or has failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

@@ -14,8 +14,6 @@ A state machine takes part if it has these methods:
 - `__oarlock_growth__(call)` returns by how many bytes a command would grow the current state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@ A member does not read results from its log, but records them in memory. It keep
 after the last request, so that a listener can come back, as a browser does after it has lost its connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

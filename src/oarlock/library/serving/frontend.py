@@ -1,7 +1,5 @@
 """`Frontend`: the parts of a member that serve local and remote callers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress

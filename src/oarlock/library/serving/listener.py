@@ -1,7 +1,5 @@
 """`RemoteService`: accepts remote clients on a member's `serve` address, and sends them heartbeats."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """`OpenedSessions`: tells which of the sessions that a member's remote clients have opened are still open."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

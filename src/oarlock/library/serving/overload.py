@@ -7,8 +7,6 @@ The fastest member would set the pace, and leave the others ever further behind,
 So a member that lags says so, and those that are refusing commands give it time to catch up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -11,8 +11,6 @@ following commands are therefore deferred briefly, until the member proposes a m
 Commands are always proposed in the order in which they arrived.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`Queries`: runs encoded queries, and encodes their long results one at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

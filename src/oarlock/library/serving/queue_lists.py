@@ -4,8 +4,6 @@ Finding a consumer's queues, and counting their items, takes time for each queue
 every job, and by then only the few queues that commands have changed need to be counted again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Annotated, Any, NamedTuple

@@ -5,8 +5,6 @@ of a key or lease is therefore linearizable, like a write. If a deadline that af
 the last applied command, the member first proposes a *tick*: a log entry that only advances the cluster time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """`Ticket` and `Reply`: a command and its caller. An ordinary one needs neither a task nor a future."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

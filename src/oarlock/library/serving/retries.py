@@ -14,8 +14,6 @@ stay in order. It reports any further loss to the session, which pauses before i
 a retry, unless the leader's stop has interrupted it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Commands go on between the slices, so that many watches become late before a com
 before the next one begins, so every query gets its turn, however many commands arrive.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """`Routing`: what serving a call needs to know about builds. A member without a build has none."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from enum import Enum, auto
 from typing import Protocol

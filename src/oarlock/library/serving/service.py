@@ -1,7 +1,5 @@
 """`Service`: the member's end of the client protocol, which executes the requests of its connections."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable

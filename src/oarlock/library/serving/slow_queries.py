@@ -7,8 +7,6 @@ That moment lies between the read barrier and the response, so the read is still
 The simulator's clock stands still during a query, so it never gets here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """`Unticketed`: a command that was proposed at once, and that a switch of builds may make void."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -14,8 +14,6 @@ A consumer has a single wait for all its queues. That wait joins the waiting cal
 still wakes only one worker. The consumer is told which of its queues have items.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Hashable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """`SharedAccess`: lets a `Replica` use a member in a separate process, and restarts that process."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ That loop may be blocked, stopped or closed at any time. So the connection has n
 only makes first attempts: the link repeats a call that gets no response, and it closes what a loop has left.
 """
 
-from __future__ import annotations
-
 import _socket
 import asyncio
 from collections.abc import Callable

@@ -6,8 +6,6 @@ session of a lane, so the pool's rules cover a command that is given up. Its fir
 for its end, and then use the link.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable

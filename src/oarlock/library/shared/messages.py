@@ -1,7 +1,5 @@
 """The messages of a shared member: a worker's handshake, a new process's settings, and status updates."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Annotated

@@ -5,8 +5,6 @@ never sees the rows of a command. A library's listeners do not count, nor do tho
 another database.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import sys

@@ -1,7 +1,5 @@
 """The process that runs a member with ``shared=True``, and serves the worker processes of its host."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import io

@@ -10,8 +10,6 @@ the socket and starts the member's process. The new process inherits both the so
 worker can take the lock in between. If the process is killed, SOCKET remains, and the next start replaces it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

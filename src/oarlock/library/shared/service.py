@@ -4,8 +4,6 @@ The process also exits when a deployment has replaced the code of the state mach
 another process, which imports the new code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import signal

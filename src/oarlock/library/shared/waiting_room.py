@@ -5,8 +5,6 @@ workers have left, or the corrected program would join a member that still has t
 might never end if each attempt of a worker began it again. So it goes on while a worker may still come back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ A schema describes names and types, but not validators or constraints, which are
 is in progress, a call whose arguments are validated costs one more round trip.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ as they are. Two things give unedited code other ones: another minor version of 
 of this analysis. `Code` records both, so that such a difference is not mistaken for an edit.
 """
 
-from __future__ import annotations
-
 import dis
 import platform
 import sys

@@ -5,8 +5,6 @@ They say which calls need a check before they are proposed, and whose state a ha
 announce, and `oarlock.library.member.safeguards` fetches the state.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -5,8 +5,6 @@ or a module. One command can thus reach most of a large program, and the others 
 *roots* are followed together. A set of roots is an integer, with a bit for each of them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass

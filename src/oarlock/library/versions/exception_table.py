@@ -4,8 +4,6 @@ Python 3.15.0 leaves the jumps that its compiler inserts out of the enclosing bl
 Both load each other's `__pycache__`, so even one interpreter can have either table for the same source.
 """
 
-from __future__ import annotations
-
 import dis
 from itertools import groupby
 from types import CodeType

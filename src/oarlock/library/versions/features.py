@@ -7,8 +7,6 @@ short at first: `Features.advance` converts it once all members have shown equal
 A new cluster also starts at its class's version, and a restored or recovered one with a new epoch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

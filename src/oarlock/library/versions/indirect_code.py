@@ -1,7 +1,5 @@
 """Finds what commands may use without naming a function or a constant, such as an operator or a table."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Container, Iterator
 from contextlib import suppress

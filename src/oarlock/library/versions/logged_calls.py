@@ -1,7 +1,5 @@
 """Describes the commands in a log without the class that runs them."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Callable
 from typing import Any

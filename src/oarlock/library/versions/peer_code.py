@@ -1,7 +1,5 @@
 """`PeerCode`: tells members about each other's classes, so that none proposes what others cannot apply."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
 

@@ -4,8 +4,6 @@ The table has a row for each peer, and a `Column` for each kind of out-of-band r
 timing: a report is sent when it changes, and repeated every second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import operator
 from collections.abc import Callable

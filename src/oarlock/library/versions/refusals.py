@@ -1,7 +1,5 @@
 """Words the error with which a member refuses to start, because its code does not fit its data."""
 
-from __future__ import annotations
-
 from oarlock.errors import IncompatibleCode, OarlockError, UsageError
 from oarlock.library.versions.code_rules import ReplayDiffers
 from oarlock.machine.adapter import MachineAdapter

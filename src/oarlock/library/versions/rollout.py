@@ -9,8 +9,6 @@ A member may be downgraded after it has announced its version. Switching the clu
 safe: the downgraded member reports an error instead of applying the switch or any later snapshot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`SenderChecks`: keeps a leader from running a call that it and the caller's member read differently."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

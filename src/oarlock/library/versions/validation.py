@@ -1,7 +1,5 @@
 """Finds Pydantic's validation, which can change or reject a value although no command names it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, get_origin
 

@@ -1,7 +1,5 @@
 """Looks at what an object holds: whether it can change, and whether it is connected to anything outside."""
 
-from __future__ import annotations
-
 import builtins
 import os
 import site

@@ -1,7 +1,5 @@
 """Finds the code that runs when an object is built: constructors, their hooks, and validators."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection, Iterator
 from inspect import Parameter, getattr_static

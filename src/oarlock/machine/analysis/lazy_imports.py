@@ -4,8 +4,6 @@ Until its first use, such a name holds only a placeholder. An analysis that stop
 imported code, and its result would depend on what the process happens to have used so far.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from types import FunctionType, ModuleType
 from typing import Any

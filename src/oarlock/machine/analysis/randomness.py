@@ -4,8 +4,6 @@ Such a value, like a salt or a start time, would differ after each restart. So i
 command changes it. In doubt, a value counts as drawn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import FunctionType
 from typing import Any

@@ -1,7 +1,5 @@
 """`Reach`: finds the application's functions that some methods may call, and the data that those name."""
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -3,8 +3,6 @@
 Only schemas keep a list of their own, because that one is a stored format.
 """
 
-from __future__ import annotations
-
 from oarlock.machine.analysis.contents import package_of
 
 # These two also decide which attributes of an unchanged class its snapshots have. New names belong below.

@@ -4,8 +4,6 @@ A class is refused for what is found here. So unlike `Reach`, this search only f
 it knows: that of a method of `self`, of a global function, of a default factory, or of a record's hook.
 """
 
-from __future__ import annotations
-
 import inspect
 import typing
 from collections.abc import Iterator, Sequence

@@ -7,8 +7,6 @@ Bytecode changes with each Python, so only this module, `writes` and `oarlock.ma
 opcodes. The exception is `code_identity`, whose checksums are stored.
 """
 
-from __future__ import annotations
-
 import builtins
 import dis
 import enum

@@ -1,7 +1,5 @@
 """`written_attributes`: reads from the bytecode of functions which attributes they may change in place."""
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Container, Iterable, Iterator, Sequence
 from types import FunctionType

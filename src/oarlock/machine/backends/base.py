@@ -1,7 +1,5 @@
 """`Backend`: what the dispatcher needs from the holder of a state."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext

@@ -5,8 +5,6 @@ member therefore resets the machine to the latest snapshot and replays the log. 
 never has to fsync its own files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass

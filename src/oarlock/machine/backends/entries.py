@@ -3,8 +3,6 @@
 Each has the form of a call whose name no command has, so no client can submit one.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator
 

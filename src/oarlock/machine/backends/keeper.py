@@ -1,7 +1,5 @@
 """`Keeper`: lets a database outlast a clean stop, so that the next start need not copy it."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

@@ -1,7 +1,5 @@
 """`ObjectBackend`: keeps the state in the attributes of a `StateMachine`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any

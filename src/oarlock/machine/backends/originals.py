@@ -1,7 +1,5 @@
 """`Originals`: notices when an attribute holds an object of which a battery has kept a copy."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from itertools import islice

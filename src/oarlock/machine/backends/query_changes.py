@@ -10,8 +10,6 @@ may also have added to totals, whose size is the same. So before an undo, the qu
 the comparison has missed nothing.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal

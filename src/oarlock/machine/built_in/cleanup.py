@@ -4,8 +4,6 @@ No command, query, snapshot or checksum can tell how far the cleanup has got. It
 each member proceeds at its own pace.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any

@@ -18,8 +18,6 @@ A collection has these attributes:
 - `__oarlock_preserve__(key, value)` is called before a hidden key is removed from that dictionary.
 """
 
-from __future__ import annotations
-
 import math
 import weakref
 from collections import Counter

@@ -8,8 +8,6 @@ So are the feature level (see `oarlock.machine.levels`) and the *epoch*, which s
 recovered cluster from its source. See `oarlock.library.versions.features` for when both are logged.
 """
 
-from __future__ import annotations
-
 import math
 import weakref
 from collections.abc import Callable, Iterable, Iterator

@@ -5,8 +5,6 @@ permit. Each owner has a lease, which it renews while it waits and while it hold
 lease when it is granted a permit, so a handover takes one log entry.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import chain, islice

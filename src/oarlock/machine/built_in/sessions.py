@@ -35,8 +35,6 @@ For the size limits, every cached exception counts as the same number of bytes, 
 differ between Python or library versions.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Sorts millions of items without holding the GIL for long, so that a worker thread can load a state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import merge
 from itertools import islice

@@ -5,8 +5,6 @@ member has validated it. If it is logged in a later tenure, it is *void*: no mem
 proposer submits it again. So a build never gets a command that only another build has understood.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import NamedTuple, Self
 

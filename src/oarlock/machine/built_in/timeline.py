@@ -1,7 +1,5 @@
 """`Timeline`: entries in the order of their times, of which any number can be cut off in one short step."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from operator import itemgetter

@@ -5,8 +5,6 @@ msgspec has no limit on its output. But it can write into a `bytearray`, and Pyt
 next attempt gets one of twice the size, so all attempts together write less than three times the encoding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

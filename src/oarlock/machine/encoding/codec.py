@@ -1,7 +1,5 @@
 """`Codec`: encodes and decodes the values of one annotation, with their tags."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

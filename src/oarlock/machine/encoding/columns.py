@@ -1,7 +1,5 @@
 """Turns many records into columns, so that a walk can leave the loop over each field's values to C."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import itemgetter
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the validators, serializers and options with which an application converts what Pydantic stores."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import Any
 

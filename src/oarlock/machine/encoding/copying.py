@@ -1,7 +1,5 @@
 """`deep_copy`: copies an item of a battery without running its `__post_init__` again."""
 
-from __future__ import annotations
-
 from copy import copy, deepcopy
 
 import msgspec

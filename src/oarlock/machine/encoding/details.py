@@ -5,8 +5,6 @@ model were set. Such details travel beside the encoded value.
 Details never name a class or a function, except for the few in fixed tables, and an annotated enum.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Container, Sequence
 from copy import deepcopy

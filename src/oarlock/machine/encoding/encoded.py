@@ -1,7 +1,5 @@
 """`Encoded`: takes one level of MessagePack apart, without decoding the values inside it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ value that repeats one object can be small in memory, and yet have an encoding o
 contain the application's values is encoded with these functions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -7,8 +7,6 @@ Some values are unequal to a faithful copy, and so is everything that contains t
 - a record that is compared by identity, as with `@dataclass(eq=False)`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal

@@ -8,8 +8,6 @@ The pass never refuses a value. One that it cannot prove is compared, with the s
 the encoder what MessagePack cannot represent, and to the decoder what violates a constraint.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import typing

@@ -4,8 +4,6 @@ Using one changes its insides, but tells no later command anything, so it is not
 `logging` need no entry, because no walk looks into them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 

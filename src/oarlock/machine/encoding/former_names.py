@@ -1,7 +1,5 @@
 """Reads `__oarlock_was__`, in which a class gives the former names of its fields or attributes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache
 from typing import Any

@@ -8,8 +8,6 @@ Both visit a *column* at a time: all values with the same path, such as `account
 recursion, leaves most loops to C, and lets two versions of a class compare the columns that both have.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import operator

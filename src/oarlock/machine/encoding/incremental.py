@@ -1,7 +1,5 @@
 """`CopyOnWriteMachine`: lets a worker thread encode a large collection while commands change it."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple

@@ -8,8 +8,6 @@ This module is frozen: it gets no further rule that takes a difference for harml
 loses data in silence. When in doubt, it reports a loss, and the application writes an `upgrade` method.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections import Counter, defaultdict

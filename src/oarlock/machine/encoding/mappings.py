@@ -1,7 +1,5 @@
 """The classes that are encoded as maps. A `frozendict` is one of them, although it is no `dict`."""
 
-from __future__ import annotations
-
 import builtins
 from typing import Any
 

@@ -3,8 +3,6 @@
 Pydantic moves the items of `Annotated` from a field's annotation to its metadata, unless an alias has them.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, get_origin
 
 from oarlock.machine.annotations import expanded

@@ -5,8 +5,6 @@ all end up in the schema. Whatever is not listed here, such as an option of a la
 unknown, and its values are then compared with their copies.
 """
 
-from __future__ import annotations
-
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Literal, cast

@@ -5,8 +5,6 @@ and "nan" for a `float`, so every release loads this form. Where a field also ta
 the float back.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`Place`: what the reader's annotations say about one position in a value."""
 
-from __future__ import annotations
-
 import enum
 from typing import Any
 

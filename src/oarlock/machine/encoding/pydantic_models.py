@@ -4,8 +4,6 @@ These functions are msgspec's hooks for unknown types. The hooks use only the mo
 Pydantic is not a dependency.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 from datetime import date, datetime

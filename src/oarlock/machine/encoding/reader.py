@@ -4,8 +4,6 @@ These are values with tags, the types that msgspec rejects, and stored values th
 validators would now reject or change.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress

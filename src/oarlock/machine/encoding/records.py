@@ -1,7 +1,5 @@
 """`Record`: the fields of a dataclass, attrs class, `Struct`, `TypedDict`, named tuple or Pydantic model."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import typing

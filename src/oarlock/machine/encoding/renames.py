@@ -7,8 +7,6 @@ and clients need not know about the rename. Decoding accepts both names.
 A record that is stored by position has no names in its encoding: see `Node.was`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Literal, get_args, get_origin
 

@@ -5,8 +5,6 @@ UTC. Today's check is `oarlock.machine.values.gate`. These comparisons must not 
 battery accepts in an entry from before feature level 3, and which snapshots store their datetimes as text.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial

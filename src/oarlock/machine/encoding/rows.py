@@ -1,7 +1,5 @@
 """`Row`: a tuple that also knows the names of its columns. In a result, it counts as a plain tuple."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any, ClassVar
 

@@ -4,8 +4,6 @@ A state may have the integer 0 in the place of a `Decimal`, or an enum member in
 value. A restored member must have the same, because `100 / 3` is not `Decimal(100) / 3`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from contextlib import suppress

@@ -7,8 +7,6 @@ None of that must be mistaken for a change of the value.
 Like `losses`, this module is frozen: it gets no further guesses at what an application's class means.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from contextlib import suppress

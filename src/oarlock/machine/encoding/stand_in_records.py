@@ -4,8 +4,6 @@ msgspec reads the annotations of a class by itself. So it gets to see stand-ins 
 the expanded annotations, and just enough else to pass for their kind of record.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ It does not validate, so a decoded date would stay a text. It also has SQLAlchem
 attributes, and loses its fields when its session commits. The imports are safe wherever such a model exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any

@@ -7,8 +7,6 @@ that the annotation reaches, and their loaded subclasses. It never imports anyth
 In a result, a value under `Any` can have a tag as well, with a name from `LITERALS` or `COLLECTIONS`.
 """
 
-from __future__ import annotations
-
 import operator
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Mapping

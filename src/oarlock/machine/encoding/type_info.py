@@ -1,7 +1,5 @@
 """Describes any supported annotation with the classes of `msgspec.inspect`, also one that msgspec rejects."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -4,8 +4,6 @@ msgspec encodes and decodes almost all values by itself. The tree is for the res
 annotations that msgspec rejects, such as a union of two dataclasses.
 """
 
-from __future__ import annotations
-
 import collections
 import enum
 import re

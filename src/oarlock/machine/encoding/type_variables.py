@@ -1,7 +1,5 @@
 """Substitutes the type arguments of a generic class into the annotations of it and of its base classes."""
 
-from __future__ import annotations
-
 import inspect
 import typing
 from typing import Any

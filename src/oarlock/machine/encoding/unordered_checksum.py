@@ -5,8 +5,6 @@ process. A member restored from a snapshot may have 1.0 where others have 1, or 
 default value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import accumulate, chain, repeat
 from operator import mul, sub

@@ -1,7 +1,5 @@
 """`warn_once`: logs that a value has changed on its way, without flooding the log."""
 
-from __future__ import annotations
-
 import logging
 
 _log = logging.getLogger("oarlock.library")

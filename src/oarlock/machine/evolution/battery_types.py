@@ -1,7 +1,5 @@
 """Describes a battery as its user knows it, such as `Dict[str, int]`, and not as its snapshot is laid out."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

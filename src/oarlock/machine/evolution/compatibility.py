@@ -6,8 +6,6 @@ members and clients. The same function then judges a snapshot at a start, a call
 result before a client returns it.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Compares the defaults of two versions of a field, of which a description only has the checksums."""
 
-from __future__ import annotations
-
 from typing import Any
 from zlib import crc32
 

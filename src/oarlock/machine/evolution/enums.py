@@ -1,7 +1,5 @@
 """Matches the members of two versions of an enum by name, also where a Pydantic model hides the enum."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from typing import Any, NamedTuple

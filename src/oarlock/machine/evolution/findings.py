@@ -4,8 +4,6 @@ Whole snapshots, their slices and the values of named structures all take this w
 follows from a finding.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress

@@ -4,8 +4,6 @@ The checksum of a schema is stored, and members and clients compare it. If it co
 later release of Oarlock has, an upgrade of Oarlock would look like an edit of the application's class.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

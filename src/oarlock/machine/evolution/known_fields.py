@@ -4,8 +4,6 @@ A member checks each call of a client or a session on its event loop. `mismatche
 value inside the arguments. This test looks at all values of one type together, which leaves the loops to C.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain, zip_longest
 from typing import Any

@@ -3,8 +3,6 @@
 Decoding stops at the first such value, and `LossSearch` at a container whose items it cannot pair.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple

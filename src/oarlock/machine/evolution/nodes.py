@@ -1,7 +1,5 @@
 """`Node`: the description of a type by name, which members store and announce, and the ways to follow one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 

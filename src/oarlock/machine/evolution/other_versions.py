@@ -6,8 +6,6 @@ state instead. A member that learns it too late, or never, is corrected by the c
 goes by name and needs a majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec import Raw

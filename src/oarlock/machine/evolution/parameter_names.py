@@ -1,7 +1,5 @@
 """Finds the arguments that another class takes under another name. They travel by position."""
 
-from __future__ import annotations
-
 from oarlock.errors import WrongVersion
 from oarlock.machine.evolution.nodes import Types
 

@@ -9,8 +9,6 @@ Only exact names count, and equal contents where a validator has added, removed 
 explain a value that has details, the value is refused.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

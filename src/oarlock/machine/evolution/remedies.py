@@ -4,8 +4,6 @@ This only words a refusal, and never decides one. It compares all of both versio
 start does not fail for another change. Where a field is gone and a similar one is new, it suggests a rename.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any

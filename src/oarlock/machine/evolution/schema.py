@@ -1,7 +1,5 @@
 """`Schema`: describes an annotation by name, for `oarlock.machine.evolution.compatibility`."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress

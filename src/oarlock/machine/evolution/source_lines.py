@@ -1,7 +1,5 @@
 """Finds how the application has written a default, so that a suggested line can keep it."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import textwrap

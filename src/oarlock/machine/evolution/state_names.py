@@ -1,7 +1,5 @@
 """The names that occur in a state's types. A version that lacks one may drop a part of the state."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from oarlock.machine.evolution.nodes import ClassSchema, Types

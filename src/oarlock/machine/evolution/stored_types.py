@@ -1,7 +1,5 @@
 """`StoredTypes`: the types that are stored beside a single value, and their translation for a reader."""
 
-from __future__ import annotations
-
 from functools import cached_property, lru_cache
 from typing import Any
 

@@ -6,8 +6,6 @@ values often decode under both types, with different meanings. The writer's type
 
 # compat-data: 0.11
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import reduce
 from operator import or_

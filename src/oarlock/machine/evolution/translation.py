@@ -5,8 +5,6 @@ a default that its writer omits. The writer's `Types` say what those stood for. 
 the form in which the reader would have stored it, and the reader then decodes it like its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from functools import cached_property
 from typing import Any, NamedTuple

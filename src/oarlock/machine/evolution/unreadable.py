@@ -4,8 +4,6 @@ A command on objects has taken effect by the time its result exists, so only the
 In doubt, a value counts as readable.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from types import NoneType
 

@@ -4,8 +4,6 @@ Only Pydantic's constructor unwraps them. If an encoding lacks such a field, bec
 class had it, msgspec takes the `Field` itself for the value.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """`Causes`: takes a command's exception to the member that has the caller, and keeps it for a retry."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress

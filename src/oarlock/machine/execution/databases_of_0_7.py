@@ -4,8 +4,6 @@ An existing cluster does so until its members have shown equal checksums, and th
 new one is here only until its first entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any

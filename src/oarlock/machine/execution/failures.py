@@ -1,7 +1,5 @@
 """The errors for commands and upgrades that have failed while every member has run them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`OnEveryMember`: the log has the calls, and every member runs their methods."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, cast

@@ -1,7 +1,5 @@
 """`Execution`: what the dispatcher and the library need from a way to run commands."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 

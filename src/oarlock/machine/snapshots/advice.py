@@ -1,7 +1,5 @@
 """The declarations that messages about an attribute recommend, ready to be pasted into the class."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

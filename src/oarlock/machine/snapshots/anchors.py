@@ -5,8 +5,6 @@ the old one. So the list is an *anchor*: it stays, and gets the contents of the 
 the reference cannot be replaced, as in a closure or a bound method.
 """
 
-from __future__ import annotations
-
 import gc
 from collections import deque
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """Counts the values of a state, and finds the objects that it holds twice, without one long step."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Copies a state machine, or some of its attributes, so that the copy does not lead back to the original."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress

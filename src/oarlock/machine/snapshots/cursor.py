@@ -1,7 +1,5 @@
 """`Cursor`: reads MessagePack from a stream of chunks, a bounded number of bytes at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """`DerivedPair`: `snapshot` and `restore` for a class that annotates its attributes in its body."""
 
-from __future__ import annotations
-
 import inspect
 import types
 import typing

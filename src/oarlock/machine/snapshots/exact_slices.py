@@ -1,7 +1,5 @@
 """`ExactSlices`: encodes the slices of a state that need no comparison with their decoded copies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The stored form of a `StateMachine`'s snapshot, and its format numbers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

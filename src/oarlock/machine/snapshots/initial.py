@@ -5,8 +5,6 @@ trial restore uses such a copy, the *twin*. The program keeps references to the 
 its parts, so a real restore gives that object the attributes of a fresh instance instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any

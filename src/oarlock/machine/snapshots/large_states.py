@@ -1,7 +1,5 @@
 """Captures a large state in slices, if that has the same outcome as capturing it in one piece."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

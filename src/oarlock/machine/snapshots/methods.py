@@ -1,7 +1,5 @@
 """`SnapshotMethods`: what the `writer` and the `reader` of snapshots both know about a state machine."""
 
-from __future__ import annotations
-
 import inspect
 import typing
 from collections import deque

@@ -4,8 +4,6 @@ A model stores such a float as text. A set of `str | float` would load it as a s
 `mode="before"` may fail on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any

@@ -4,8 +4,6 @@ A subclass of `Parts` stores the details of each part, and a battery those of ea
 classes store the details of their whole state. A new version of a class may be of another of these kinds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import count
 

@@ -1,7 +1,5 @@
 """`StateReader`: decodes the snapshot of a `StateMachine`, and restores the state from it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """`Changes`: decides which attributes of a state machine its commands could change. In doubt, they could."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from types import BuiltinFunctionType, FunctionType
 from typing import Any

@@ -4,8 +4,6 @@ A shell is a shallow copy, so the state itself never changes. Nothing is cut out
 application's code or a constraint sees while it is decoded, because those would judge only a slice.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator
 from copy import copy

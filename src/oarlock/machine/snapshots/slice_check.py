@@ -3,8 +3,6 @@
 Slices can only accept a state. At the first doubt, the state is captured in one piece, which decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 from types import SimpleNamespace

@@ -8,8 +8,6 @@ A value stays in one piece if its class has code that sees all of it, such as a 
 tag, constraints, or several alternatives.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import chain

@@ -1,7 +1,5 @@
 """`SlicedState`: an encoded state that is never joined, so that no step has to handle all of it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Each slice of a container is encoded, and decoded again, in its place in the she
 the records around it. It checks that the bytes around the container are always the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice

@@ -1,7 +1,5 @@
 """`StandIn`: takes the place of a connection or a callback in a trial restore."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`StateCapture`: the state of a `StateMachine` at one log index, which a worker thread can read."""
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import copy_context

@@ -1,7 +1,5 @@
 """`StateSums`: the checksums of a state, and which of them two versions of a class can compare."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """`StoredDetails`: the `Details` of a large value, which are decoded along with its items."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, count
 from typing import NamedTuple

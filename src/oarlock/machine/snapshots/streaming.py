@@ -5,8 +5,6 @@ the state, and `StateStream` then decodes it. The large batteries are restored i
 stand-by objects whose attributes the real ones take over. The state machine itself is not touched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ A class's own `restore` may leave a new attribute alone if the snapshot is too o
 would keep what the upgrade has put there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -5,8 +5,6 @@ the original (`oarlock.machine.encoding.graph`). Decoding the snapshot would not
 `restore` knows how the decoded value is used.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -7,8 +7,6 @@ Encoding in batches produces the same bytes as encoding all at once. So does a c
 steps: see `oarlock.machine.snapshots.large_states`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial

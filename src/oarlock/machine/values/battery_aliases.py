@@ -6,8 +6,6 @@ it did so, and so a replay could store another value.
 
 # compat-data: 0.11
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any

@@ -5,8 +5,6 @@ method's annotations on submission, and again before execution. They are stored 
 parameters, including keyword-only ones, so the place of a `*` is no part of a call or of a schema.
 """
 
-from __future__ import annotations
-
 import inspect
 import operator
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

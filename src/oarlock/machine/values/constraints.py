@@ -4,8 +4,6 @@ A decoded value is the result of validation, not its input. So validators that p
 are left out: they might reject their own result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec
 from typing import Annotated, Any

@@ -5,8 +5,6 @@ their annotation. Where a rule of the table applies, it continues inside the con
 goes back to the comparison.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator

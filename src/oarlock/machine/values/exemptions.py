@@ -4,8 +4,6 @@ An example is a tuple in the place of a list. These rules must not change: they 
 details, and what a battery accepts in a logged command.
 """
 
-from __future__ import annotations
-
 import enum
 import typing
 from collections import Counter, defaultdict

@@ -6,8 +6,6 @@ value, decodes it again, and compares both (`oarlock.machine.encoding.graph`). I
 because `oarlock.machine.encoding.exactness` proves that they survive.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Resolves type variables in generic state machines: in ``Dict[str, int]()``, values are integers."""
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Callable
 from typing import Any

@@ -5,8 +5,6 @@ There are two such places: a type argument of the application's state machine, a
 integer needs no annotation, and `Store[Item]` is refused before its first call fails.
 """
 
-from __future__ import annotations
-
 import enum
 import inspect
 from annotationlib import Format, get_annotations

@@ -4,8 +4,6 @@ A refusal is a part of what the command does. So an entry from before feature le
 gate, but by the checks of its own release, whenever it is applied.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Any
 

@@ -4,8 +4,6 @@ Pydantic writes an iterator as a list, and so leaves it empty. A result is encod
 its checksum, so the caller would get an empty list.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache

@@ -9,8 +9,6 @@ Its arguments depend on nothing but these bytes. So the member that has proposed
 its gates have decoded, instead of validating them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import GenericAlias
 from typing import Any

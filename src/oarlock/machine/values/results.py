@@ -5,8 +5,6 @@ process, the plain encoding comes first, which every release reads. The details 
 for them: see `Call.shape`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from datetime import date, timedelta

@@ -6,8 +6,6 @@ that fills the memory. The exact size is only known after the check, so `Admissi
 about all calls that are nearer to the limit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from functools import partial

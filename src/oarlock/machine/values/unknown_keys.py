@@ -1,7 +1,5 @@
 """Finds the keys that a record ignores when it is built from a dictionary, such as a misspelled field."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import lru_cache

@@ -5,8 +5,6 @@ even where the other version rejects what it does not know. A field only counts 
 constant, and has the same encoding, so `False` does not pass for 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 from datetime import datetime

@@ -10,8 +10,6 @@ All bytes of such a call are known in advance, except for those of its arguments
 The stamp of a build is the last field of a `Call`, so it is added and removed without decoding the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from types import GenericAlias

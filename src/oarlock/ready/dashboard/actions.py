@@ -1,7 +1,5 @@
 """The buttons of the page. Each says what the operator has seen, and is refused if that no longer holds."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Annotated, Any, Literal

@@ -1,7 +1,5 @@
 """`History`: the recent backlog and rates of one queue, for the page's plots."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 An ordinary client leaves a member that has no quorum, which is when an operator most needs its answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Self

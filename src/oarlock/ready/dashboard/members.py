@@ -1,7 +1,5 @@
 """`Members`: the lab's live view of a cluster, for ready members, whose status is on their client ports."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, cast
 

@@ -3,8 +3,6 @@
 Without a quorum, it reads the state of the member that has applied the most, and says that this may be old.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

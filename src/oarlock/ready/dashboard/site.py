@@ -4,8 +4,6 @@
 who could otherwise act with the operator's file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable

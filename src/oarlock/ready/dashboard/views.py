@@ -1,7 +1,5 @@
 """What the page shows of the structures, locks and jobs. Each list is cut off, and comes with its length."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The server state that gRPC calls share, and the cache that maps request headers to handlers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

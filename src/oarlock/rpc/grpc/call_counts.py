@@ -7,8 +7,6 @@ At most one call per method is timed in each period of `SAMPLE_SECONDS`. The tim
 so that the sample is representative even for a busy method.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -4,8 +4,6 @@ There are two implementations: `oarlock.rpc.grpc.server_calls` for calls that ar
 `oarlock.server.api.gateway.calls` for calls that arrived as JSON over plain HTTP.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any, Protocol
 

@@ -7,8 +7,6 @@ decides whether to wait, to call `connect` again, or to use another endpoint.
 `Channel.call` is the fastest way to make a call: it takes a callback and needs no task or future.
 `Channel.unary` and `Channel.stream` are more convenient."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math

@@ -1,7 +1,5 @@
 """Client-side gRPC calls: unary calls use a callback, streaming calls use coroutines."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

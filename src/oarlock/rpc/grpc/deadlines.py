@@ -5,8 +5,6 @@ up, with one event loop timer per bucket. A call that completes in time leaves i
 only in-flight calls. Calls with the same timeout share a few buckets.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, Protocol
 

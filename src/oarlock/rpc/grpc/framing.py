@@ -5,8 +5,6 @@ of each other: a message may span several frames, and a frame may hold several m
 handles all cases. A typical unary request has one message in one frame, and is parsed directly, without
 buffering."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from typing import Final

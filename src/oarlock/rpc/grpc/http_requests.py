@@ -1,7 +1,5 @@
 """Serves plain (non-gRPC) HTTP/2 requests through the same `Exchange` interface as HTTP/1.1."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from oarlock.rpc.grpc.call_context import Route

@@ -1,7 +1,5 @@
 """Encodes and decodes gRPC's headers: timeouts, status messages and metadata (gRPC over HTTP/2 protocol)."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

@@ -1,7 +1,5 @@
 """Encodes gRPC request headers and caches them by method and metadata."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

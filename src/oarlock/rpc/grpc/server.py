@@ -4,8 +4,6 @@ Requests with identical headers share one decoded `HeaderBlock` object (`oarlock
 `Server._resolve` finds the handler for the first request with a given header block, and caches the handler in
 that block. Non-gRPC requests get the same response over HTTP/2 and HTTP/1.1."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -6,8 +6,6 @@ Unary calls are the most frequent kind, so they run without a task or future. Th
 runs in a task, so that it can await messages and backpressure. A streaming call needs no task as long as its
 fast path (`EarlyHandler`) handles every message."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

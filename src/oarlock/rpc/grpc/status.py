@@ -1,7 +1,5 @@
 """gRPC's status codes, and the exception that carries one (gRPC over HTTP/2 protocol, "Responses")."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Waiting and backpressure for the handlers of streaming calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -8,8 +8,6 @@ The protocol is detected from the first bytes, with or without TLS: the HTTP/2 p
 request (RFC 9113, section 3.4). A TLS context should still offer ``h2`` and ``http/1.1`` through ALPN, which
 browsers require for HTTP/2."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

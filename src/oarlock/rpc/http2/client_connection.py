@@ -1,7 +1,5 @@
 """The client side of an HTTP/2 connection: opens streams within the server's concurrency limit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oarlock.rpc.http2 import frames

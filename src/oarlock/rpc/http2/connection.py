@@ -11,8 +11,6 @@ object per frame. All other frames are dispatched to a method for their frame ty
 **Errors.** Protocol violations raise `Http2ConnectionError` or `Http2StreamError` internally. `receive_data`
 catches both."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 A *connection error* closes the connection with GOAWAY. A *stream error* resets one stream with RST_STREAM and
 leaves other streams unaffected. Bugs in Oarlock raise `oarlock.errors.InvariantViolated` instead."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from oarlock.errors import OarlockError

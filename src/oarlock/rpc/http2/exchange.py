@@ -4,8 +4,6 @@
 respond immediately or later, and may stream its response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from oarlock.errors import invariant

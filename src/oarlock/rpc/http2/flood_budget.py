@@ -7,8 +7,6 @@ up one unit (a *strike*) of a per-connection budget. The budget is replenished o
 request completes or a full DATA frame is sent. Exhausting the budget closes the connection with
 ENHANCE_YOUR_CALM."""
 
-from __future__ import annotations
-
 from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError
 
 

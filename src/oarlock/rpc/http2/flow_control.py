@@ -7,8 +7,6 @@ other than DATA are not subject to flow control, and are added to the next socke
 
 If a peer stops reading, data accumulates in the per-stream queues, which are bounded."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ a payload. `oarlock.rpc.http2.connection` reads the header with one `struct` cal
 have a builder function here. Unary requests and responses, the most frequent messages, are rendered from a
 `FrameTemplate`."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -5,8 +5,6 @@ other frame may be interleaved, on any stream, so at most one block is incomplet
 blocks fit into one frame, and `Connection` handles those without this module.
 """
 
-from __future__ import annotations
-
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError
 from oarlock.rpc.http2.limits import MAX_HEADER_FRAMES, Limits

@@ -4,8 +4,6 @@ A malformed list is a stream error of type PROTOCOL_ERROR: the stream is reset, 
 Each distinct block is checked once, not once per request, because the result is stored in the shared
 `HeaderBlock`."""
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Final

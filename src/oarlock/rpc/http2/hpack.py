@@ -11,8 +11,6 @@ handler.
 optimized decoder. For example, Go's client sends a different ``grpc-timeout`` each time. The decoder also
 rejects overlong integer encodings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ interface to `oarlock.rpc.http2.aio`, which passes bytes to `receive_data`, writ
 ``output.take()``, and calls `tick` with the time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from http import HTTPStatus

@@ -6,8 +6,6 @@ Content-Length combined with Transfer-Encoding. ``docs/internals/http2.md`` expl
 use h11.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -10,8 +10,6 @@ Without timeouts, a peer that vanishes, trickles bytes or stops reading could ho
 - A connection that has no streams for an hour is closed gracefully.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from oarlock.rpc.http2 import frames

@@ -4,8 +4,6 @@ These limits bound the memory and CPU time that a peer can consume, without brea
 example, if 1,000 concurrent 2 MiB requests arrive on one connection, some are delayed but none is
 rejected."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

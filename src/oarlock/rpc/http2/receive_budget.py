@@ -5,8 +5,6 @@ succeed. Each stream therefore starts with a small window, which grows only once
 whole request. Once the response is sent, the reserved memory becomes available to the next waiting request.
 """
 
-from __future__ import annotations
-
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.flow_control import FrameSender
 from oarlock.rpc.http2.stream import Stream

@@ -1,7 +1,5 @@
 """The server side of an HTTP/2 connection: stream admission and graceful shutdown."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

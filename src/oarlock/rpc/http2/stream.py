@@ -13,8 +13,6 @@ Rarely used fields default to class attributes, which keeps streams cheap to cre
 uses are set in `__init__`, because attributes with a class default are several times slower to access.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final
 

@@ -6,8 +6,6 @@ then counts as same-origin and may read the responses, and only ``Host`` gives i
 needs both checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from ipaddress import ip_address
 

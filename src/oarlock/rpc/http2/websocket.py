@@ -4,8 +4,6 @@ Extensions are not supported. Fragmented messages are reassembled. ``docs/intern
 this module does not use wsproto.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Iterator
 from hashlib import sha1

@@ -5,8 +5,6 @@ hash instead of the password. Reads are linearizable. `oarlock.server.api.access
 caller's permissions. For changes to users and roles, the store checks them as well.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -9,8 +9,6 @@ membership changes atomically (by joint consensus), demote a voter to a learner,
 priorities. See `ChangeRequest` for its parameters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -5,8 +5,6 @@ key of the new leader, and the revision that created the key. `Proclaim` and `Re
 revision, as proof that the caller has won the election.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NoReturn
 

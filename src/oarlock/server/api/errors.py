@@ -4,8 +4,6 @@ Clients use these messages to decide whether to retry: "no leader" and "too many
 request had no effect. The error "timed out" means that the outcome of the request is unknown.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Helpers for gRPC handlers: decoding requests, replying from coroutines, and closing streams."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager

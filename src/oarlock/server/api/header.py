@@ -5,8 +5,6 @@ Between these revisions, only one byte of the header changes: the one that holds
 revision.
 """
 
-from __future__ import annotations
-
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv.protobuf import varint

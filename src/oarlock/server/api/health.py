@@ -5,8 +5,6 @@ as long as the server responds, even without a leader. If the status depended on
 probe could restart members during an election. `/readyz` reports whether the member has a leader.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from oarlock.rpc.etcd_pb import health_pb2

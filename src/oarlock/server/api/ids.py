@@ -4,8 +4,6 @@ The same flags give the same IDs as in etcd, and the members of a new cluster ag
 communicating.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 

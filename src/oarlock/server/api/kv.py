@@ -5,8 +5,6 @@ because a task or a future per request would cost more than the request itself. 
 Compact, is in `oarlock.server.api.background.compaction`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -6,8 +6,6 @@ Truncating earlier would be unsafe, because not every client checks `more`: `etc
 silently print fewer keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ Any member can serve any call of the Lease service. Changes go through the log;
 `--unlogged-renewals`, the leader keeps most renewals in memory (`oarlock.server.api.unlogged_renewals`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Limits of the etcd services, such as the largest request. `oarlock.server.flag_table` has the defaults."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -11,8 +11,6 @@ While a client waits, this member watches the preceding key in its local store, 
 lock is granted, a linearizable read confirms that the client's key still exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress

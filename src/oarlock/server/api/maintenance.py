@@ -4,8 +4,6 @@ The service's other methods are in `oarlock.server.api.background`: Snapshot in 
 `compaction`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 `oarlock.runtime.runtime.Runtime` implements it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

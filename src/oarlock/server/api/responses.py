@@ -4,8 +4,6 @@ Key-value pairs are stored encoded, so each response is assembled from bytes. In
 `head` is the encoded response header.
 """
 
-from __future__ import annotations
-
 from oarlock.server.kv import DeleteResult, PutResult, RangeResult, TxnResult
 from oarlock.server.kv.protobuf import field, varint
 from oarlock.server.kv.results import LazyKeyValues

@@ -1,7 +1,5 @@
 """The base class of the etcd services, and the components that they share."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from oarlock.server.api.access.authorizer import Authorizer

@@ -1,7 +1,5 @@
 """Registers all etcd services of one member on a gRPC server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

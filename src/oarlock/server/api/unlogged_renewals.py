@@ -20,8 +20,6 @@ renewal. Later deadlines exist only in the leader's memory. These rules keep a l
 `docs/internals/leases.md` explains why these rules are sufficient.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

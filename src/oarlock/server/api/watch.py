@@ -4,8 +4,6 @@
 event is encoded only once for all watches with the same keys and options.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -6,8 +6,6 @@ data are rejected. While any member has a CORRUPT alarm, all writes are rejected
 "alarms", as an encoded `AlarmResponse`.
 """
 
-from __future__ import annotations
-
 import lmdb
 
 from oarlock.rpc.etcd_pb import rpc_pb2

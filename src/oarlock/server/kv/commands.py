@@ -8,8 +8,6 @@ user's name and the auth revision (`oarlock.server.kv.auth.tables`) at which the
 signature is not cryptographic, because members trust each other.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Any

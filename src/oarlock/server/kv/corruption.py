@@ -1,7 +1,5 @@
 """The exceptions that a corrupt store can raise, for example after a bit flip in its file."""
 
-from __future__ import annotations
-
 import struct
 
 import lmdb

@@ -4,8 +4,6 @@ The error messages are Oarlock's own; `oarlock.server.api.errors` has the messag
 expect.
 """
 
-from __future__ import annotations
-
 from oarlock.errors import RequestError, StorageError
 
 

@@ -8,8 +8,6 @@ Hashing a large store takes seconds, so it is read in chunks. Between chunks, ot
 store, and its file can grow.
 """
 
-from __future__ import annotations
-
 import struct
 
 import lmdb

@@ -4,8 +4,6 @@
 applied; unsynced watchers read them from the table.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Protocol
 

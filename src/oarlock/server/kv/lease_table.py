@@ -15,8 +15,6 @@ the lease expires unless it was renewed. The expiry check of a renewed lease is 
 deadline.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 

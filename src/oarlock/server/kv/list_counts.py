@@ -9,8 +9,6 @@ The keys at a committed revision never change, so a cached count stays valid. Th
 revisions before it consults the cache.
 """
 
-from __future__ import annotations
-
 PAGES_MAX = 256
 """Maximum number of cached key counts. Every page adds one, and a list that finds none counts again."""
 KEY_BYTES_MAX = 4 << 10

@@ -5,8 +5,6 @@ Records and common responses are therefore assembled from bytes, and common requ
 Everything else goes through the library.
 """
 
-from __future__ import annotations
-
 _BITS = 14
 _LIMIT = 1 << _BITS
 _LAST = [b"%c" % n for n in range(0x80)] + [b"%c%c" % (n & 0x7F | 0x80, n >> 7) for n in range(0x80, _LIMIT)]

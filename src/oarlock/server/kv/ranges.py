@@ -7,8 +7,6 @@ With filters or another sort order, all records of the range are read, filtered 
 before the limit applies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

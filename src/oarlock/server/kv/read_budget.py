@@ -1,7 +1,5 @@
 """Bounds the memory of large reads: the first key-value pairs are loaded, and the rest are streamed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oarlock.server.kv.protobuf import varint

@@ -4,8 +4,6 @@ Short reads run on the event loop's thread, and see the state after the latest b
 `…_in_thread` are for reads that take longer than a few milliseconds, and run in another thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import wraps

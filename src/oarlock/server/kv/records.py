@@ -20,8 +20,6 @@ the full keys, except for long keys with the same first 479 bytes. `oarlock.serv
 keys by their full form, which it reads from the records.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 

@@ -6,8 +6,6 @@ decoders must give exactly the same result as the protobuf library, because memb
 agree on the meaning of a command in the Raft log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 from typing import Any

@@ -1,7 +1,5 @@
 """Results of commands and reads. Key-value pairs are encoded as `mvccpb.KeyValue`, ready to be sent."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

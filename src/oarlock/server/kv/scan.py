@@ -5,8 +5,6 @@ byte means "no end". All results are in the order of the full keys, although the
 shortened form (`oarlock.server.kv.records`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import islice

@@ -12,8 +12,6 @@ at the same applied index, which happens whenever writes pause. The `attached` t
 hashed, because the `revisions` table also records each key's lease.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections.abc import Iterator

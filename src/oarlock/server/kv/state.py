@@ -1,7 +1,5 @@
 """The "state" record in the `meta` table: a store's applied index and revisions."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 from typing import NamedTuple

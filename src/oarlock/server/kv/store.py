@@ -11,8 +11,6 @@ The `meta` table holds the store's applied index (`oarlock.server.kv.state`), th
 (`oarlock.server.kv.alarm_table`), and the progress of compaction (`oarlock.server.kv.apply.compaction`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -7,8 +7,6 @@ of the event log, and `seed-17.html` visualizes a linearizability violation, if 
 Failure files are untrusted input, so they are validated against the types of `Plan` before use.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -4,8 +4,6 @@ If a worker dies or times out, its simulation counts as failed and the worker is
 to a temporary directory that is removed when the campaign ends, so a killed worker leaves no files behind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -17,8 +17,6 @@ Reducing a simulation changes its packet delays, so a timing-dependent failure m
 simulation fails with the original seed, a few other seeds are tried.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import islice

@@ -5,8 +5,6 @@ JSON, and each output line reports its outcome. The worker exits at EOF. Separat
 a crash or hang fails only the current simulation.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import gc
 import logging

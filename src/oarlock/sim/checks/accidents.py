@@ -9,8 +9,6 @@ test requests (probes) that write unique keys through all members, and verifies 
 - each acknowledged key is still on some member's disk, possibly among quarantined data.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -5,8 +5,6 @@
 - Whatever the log and the archive present as committed is what the cluster has committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path

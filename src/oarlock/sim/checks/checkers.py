@@ -12,8 +12,6 @@
 The run ends as soon as an event reveals a violation.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable

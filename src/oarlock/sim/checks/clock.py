@@ -5,8 +5,6 @@ that it knows. The clock must not include the time since the new leader last hea
 because clients cannot renew their leases without a leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

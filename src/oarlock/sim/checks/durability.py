@@ -16,8 +16,6 @@ Only the index and term of the last acknowledged entry are checked here; `LogChe
 themselves.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Checks and counts the membership changes that a fleet makes by itself."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The base of the liveness checks that disturb a healthy cluster in one way, and watch for elections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oarlock.raft.backlog import SLOW_TIMEOUTS

@@ -8,8 +8,6 @@ There are two ways to check linearizability (Herlihy and Wing 1990):
   request that completed before another was sent must come first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

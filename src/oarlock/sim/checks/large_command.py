@@ -5,8 +5,6 @@ leader has to stay, and every member has to serve a linearizable read while the 
 runs, all messages that overtake the command are lost instead, so that only its bytes are a sign of life.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oarlock.sim.checks.healthy_cluster import HealthyClusterCheck

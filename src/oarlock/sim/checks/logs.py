@@ -12,8 +12,6 @@ An entry is checked when a member appends it, and again when the member learns t
 member starts, its whole log is checked.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable
 

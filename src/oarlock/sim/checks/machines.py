@@ -8,8 +8,6 @@ store after every `STORE_EVERY` entries.
 If two members diverge, the report names the first command after which they differ.
 """
 
-from __future__ import annotations
-
 import hashlib
 from abc import ABC, abstractmethod
 from collections import deque

@@ -3,8 +3,6 @@
 This is part of the liveness phase, in runs whose members tolerate pauses: see `oarlock.raft.pauses`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oarlock.sim.checks.healthy_cluster import HealthyClusterCheck

@@ -7,8 +7,6 @@ The module also checks **read leases** (dissertation 6.4.1). A leader with a lea
 contacting its peers, so no other member may be leader until the lease expires.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 

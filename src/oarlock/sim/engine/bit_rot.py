@@ -21,8 +21,6 @@ A member with corrupt data is replaced by a new member that fetches the data fro
 must ensure that only a minority is corrupt at any time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path

@@ -4,8 +4,6 @@ Each member runs on a machine (`n1`, `n2`, …), and its first ID is the machine
 its data rejoins from the same machine with a new ID: `n3` has ID 3, and later 10003 or 20003, for example.
 """
 
-from __future__ import annotations
-
 from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.sim.engine.context import SimContext
 from oarlock.sim.engine.disk import Disk

@@ -1,7 +1,5 @@
 """The context that the members of a simulation share, and the observer that checks them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol

@@ -14,8 +14,6 @@
   member detects the corruption at startup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

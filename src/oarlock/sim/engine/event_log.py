@@ -9,8 +9,6 @@ events, such as individual messages, are logged only on request. Verbose lines a
 so a verbose replay has the same digest as the original run.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

@@ -43,8 +43,6 @@ remains intact. So are `leave`, and the crash of a member without a disk.
 `oarlock.sim.engine.orchestrator` has the further kinds of the workload `fleet`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any

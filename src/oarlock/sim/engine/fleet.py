@@ -1,7 +1,5 @@
 """A simulated *fleet*: equal containers under one DNS name, whose members have `bootstrap_expect`."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 from collections.abc import Sequence

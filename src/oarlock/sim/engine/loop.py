@@ -16,8 +16,6 @@ simulation is over (`World.end`).
 derive from memory addresses and differ between runs, so here a task or future hashes to its serial number.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from asyncio import events

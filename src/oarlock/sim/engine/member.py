@@ -15,8 +15,6 @@ Each process runs a `Node`, as a server does, so a member whose data is lost, st
 the same machine with a new ID. A member learns of its data loss from its peers, not from the simulator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Callable, Coroutine

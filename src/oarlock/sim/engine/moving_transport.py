@@ -4,8 +4,6 @@
 member that its peers fail to find.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any

@@ -15,8 +15,6 @@ flight. The machine then refuses packets until a new process listens. A machine 
 link, sends no notification of the exit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

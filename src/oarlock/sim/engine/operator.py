@@ -14,8 +14,6 @@ conditional on the configuration that the operator saw (`Change.expected_index`)
 configuration has changed since.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -19,8 +19,6 @@ retire          the first target leaves; or it is removed, restarts, and has to 
 ==============  =================================================================================
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import cast

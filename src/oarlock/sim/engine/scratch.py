@@ -7,8 +7,6 @@ A killed process leaves its directory behind, so stale directories could fill th
 therefore locked while in use, and unlocked directories are removed whenever a new directory is created.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -6,8 +6,6 @@ after a power cut, or it would silently serve stale values. `tear` damages the s
 so the file stays valid.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import islice
 from pathlib import Path

@@ -20,8 +20,6 @@ is reported as progress (`oarlock.raft.backlog`).
 **Snapshots** are fetched in chunks, so a slow or dead receiver delays nothing else.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterable
 from functools import cache, partial

@@ -9,8 +9,6 @@ simulation's seed and the stream's name. One component's draws therefore never c
 component gets.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 import sys

@@ -3,8 +3,6 @@
 For figures 9.5 and 9.7, the published results are formulas; for 9.8 and 9.9, they are measured curves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 

@@ -17,8 +17,6 @@ Two differences remain:
   member campaigns earlier if it detects that the leader's process has exited (`Raft.peer_lost`).
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import deque

@@ -4,8 +4,6 @@ All times are multiples of the shortest election timeout. The longest election t
 If the timeouts are 150 to 300 ms, for example, a latency of 0.1 means 15 ms.
 """
 
-from __future__ import annotations
-
 from math import comb
 
 from oarlock.errors import invariant

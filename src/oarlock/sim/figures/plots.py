@@ -1,7 +1,5 @@
 """Plots simulated election times alongside the results published in the Raft dissertation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from oarlock.sim.figures import formulas

@@ -5,8 +5,6 @@ numbers in the text (287, 513, 35 and 152 ms) match the curves exactly, so the e
 accurate to about one percent.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 SHARES = (0.01, 0.05, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999)

@@ -4,8 +4,6 @@ The seed of each election is derived from the user's seed, the name of the setup
 election. The results therefore do not depend on the number of processes or on the selected figures.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import signal
 from collections.abc import Callable, Iterator, Sequence

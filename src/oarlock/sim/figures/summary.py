@@ -1,7 +1,5 @@
 """Summarises many simulated elections: how long they took, and how often the vote was split."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Draws a chart of lines and dots as SVG. The output is deterministic."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from html import escape

@@ -1,7 +1,5 @@
 """Formats the results of simulated elections, next to those of the Raft dissertation, as text or JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

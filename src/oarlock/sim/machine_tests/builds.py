@@ -4,8 +4,6 @@ The two classes may give a command different effects. But the new one has to con
 snapshot and to migrate it, and each has to understand the calls that members with the other class forward.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

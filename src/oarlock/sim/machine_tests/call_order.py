@@ -13,8 +13,6 @@ Each query is assigned the earliest valid log position. Choosing the earliest po
 for later queries, so a valid order is always found if one exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

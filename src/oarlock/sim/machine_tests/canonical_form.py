@@ -4,8 +4,6 @@ Equal values have equal canonical forms. Sets are sorted by element and dicts by
 differ between replicas with equal states. A canonical form contains no memory addresses.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 from typing import Any

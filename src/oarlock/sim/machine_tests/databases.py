@@ -4,8 +4,6 @@ Its replicas apply the same statements whatever their classes. So the two classe
 afterwards, by running each logged call with both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, cast

@@ -4,8 +4,6 @@ The first replica to execute a command sets the expected result and state. If an
 exception `Finding` reports the command, its log index, and the difference.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

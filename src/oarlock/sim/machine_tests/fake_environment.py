@@ -22,8 +22,6 @@ the real function.
 names these types in annotations and type arguments, as in ``Queue[date]()``, where their identity matters.
 """
 
-from __future__ import annotations
-
 import builtins
 import ctypes
 import datetime

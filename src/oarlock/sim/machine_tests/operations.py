@@ -4,8 +4,6 @@ The user can provide functions that draw the arguments. By default, the argument
 annotated types. They are always in the order of the parameters, including keyword-only ones.
 """
 
-from __future__ import annotations
-
 import inspect
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Draws strings that match a regular expression."""
 
-from __future__ import annotations
-
 import random
 import re
 import string

@@ -4,8 +4,6 @@ A simulation only meets the calls that happen to fall into its deployment. So th
 of each method from each class to the other one, and random results back, through the checks that members use.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from abc import ABC, abstractmethod

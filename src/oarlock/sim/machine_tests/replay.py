@@ -9,8 +9,6 @@ At random points of a replay, the state machine is snapshotted, and a new instan
 snapshot. If `snapshot` omits part of the state, a later command returns a different result.
 """
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import os

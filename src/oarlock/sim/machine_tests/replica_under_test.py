@@ -4,8 +4,6 @@ Each replica sees its own clock, random numbers and process ID, so a nondetermin
 replicas diverge. The state machine is wrapped in the same `MachineAdapter` as in a real member.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import traceback

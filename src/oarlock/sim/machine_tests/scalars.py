@@ -1,7 +1,5 @@
 """Draws numbers, strings, times and the other values that have no parts, within their constraints."""
 
-from __future__ import annotations
-
 import enum
 import math
 import random

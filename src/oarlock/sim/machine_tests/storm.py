@@ -14,8 +14,6 @@ On a `SqliteMachine`, only the leader runs a command, so only its statements hav
 The simulation also checks Raft's safety properties; a violation of those properties is a bug in Oarlock.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import warnings

@@ -4,8 +4,6 @@ A storm lasts a few simulated seconds, and most deadlines are further away. So t
 the month from which random arguments are drawn, and after the faults, both clocks skip to the next deadlines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

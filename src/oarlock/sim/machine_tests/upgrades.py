@@ -6,8 +6,6 @@ that halts for this reason, as an operator would. All members are upgraded by th
 phase.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

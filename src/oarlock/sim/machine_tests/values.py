@@ -4,8 +4,6 @@ Values come from a deliberately small set, because clients that contend for the 
 arguments are boundary values of their type. A value that a validator rejects is drawn again.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from collections.abc import Callable

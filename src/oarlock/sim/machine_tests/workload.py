@@ -5,8 +5,6 @@ with the others after every command. At the end, all commands are replayed with 
 random points, and must give the same results.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager

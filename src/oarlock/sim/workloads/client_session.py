@@ -5,8 +5,6 @@ as `oarlock.library.session.Session`, but can use any member, and can send one c
 concurrently.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -17,8 +17,6 @@ After the run, the workload checks that
 - all members have equal stores at the end of the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

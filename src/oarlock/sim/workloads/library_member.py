@@ -3,8 +3,6 @@
 The checksum files and the quarantine are not simulated, so a replay is not verified.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack

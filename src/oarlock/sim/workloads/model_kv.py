@@ -5,8 +5,6 @@ of all keys per revision. By executing the commands that the cluster committed, 
 correct response to every command and read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -4,8 +4,6 @@ The host `n1` is a canary: its class has a new field, and in most runs also logi
 field that all classes have.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -17,8 +17,6 @@ the workload checks that
 - all members have equal states and sessions at the end of the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -3,8 +3,6 @@
 No call of the timer may be submitted while another is running or waiting, and none may be waited for in vain.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ of day is early if it rings before the fastest of them has reached it. In most r
 leader is wrong by a year whenever that member knows enough other clocks to tell.
 """
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 from functools import partial

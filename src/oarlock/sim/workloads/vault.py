@@ -9,8 +9,6 @@ The state has three parts, each of which exposes a different kind of bug.
   twice, and a lost command appends nothing. The notes are in the order in which the commands were executed.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.machine import StateMachine, command, query

@@ -11,8 +11,6 @@ A request has one of three outcomes:
 - The request gets no response, so its outcome is unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

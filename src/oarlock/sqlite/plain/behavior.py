@@ -3,8 +3,6 @@
 A file does not show how its program has configured the connection, so these are warnings.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections.abc import Iterable, Iterator

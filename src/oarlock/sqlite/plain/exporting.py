@@ -1,7 +1,5 @@
 """Turns the snapshot of a `SqliteMachine` into a plain SQLite file, without its class."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterable

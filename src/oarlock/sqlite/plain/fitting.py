@@ -1,7 +1,5 @@
 """Finds the version of a class that has the tables of a file, or says how they differ."""
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Each member does this by itself, so the state comes only from the file. The sche
 class may give each member something else, and only run to show which tables it expects.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

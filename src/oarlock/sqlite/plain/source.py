@@ -3,8 +3,6 @@
 SQLite never opens the file itself. Even a reader would create files beside it, or need to roll it back.
 """
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 An upgrade may change only rows, so the tables do not always tell. The application may use `user_version`.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import NamedTuple
 from zlib import crc32

@@ -1,7 +1,5 @@
 """A class for shared members whose queries tell where they have run, and helpers to find its readers."""
 
-from __future__ import annotations
-
 import decimal
 import importlib
 import os

@@ -1,7 +1,5 @@
 """Three shared members stay linearizable while their readers are killed and frozen."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

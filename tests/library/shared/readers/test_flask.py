@@ -1,7 +1,5 @@
 """Readers inherit a member's Flask application, and compare its listeners with their own."""
 
-from __future__ import annotations
-
 import os
 import sys
 

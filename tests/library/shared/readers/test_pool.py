@@ -1,7 +1,5 @@
 """A shared member runs heavy queries in readers, and nobody can tell."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A query stays in the member if it reads a variable that may have another value in a reader."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import re

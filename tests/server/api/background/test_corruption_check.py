@@ -1,7 +1,5 @@
 """The corruption check. The members' log is shared here; their stores, hashes and alarms are real."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

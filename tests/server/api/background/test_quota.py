@@ -1,7 +1,5 @@
 """A member that runs out of space, and one that has space again."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What members do when their stores differ. Stores, hashes, notes and alarms are real; the log is shared."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager

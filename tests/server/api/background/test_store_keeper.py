@@ -1,7 +1,5 @@
 """What follows when a member's store fails: a rebuild, a replacement, or a halt."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.errors import DiskFull

@@ -1,7 +1,5 @@
 """The gateway's call objects behave like those of gRPC. tests/compat compares the gateway's answers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

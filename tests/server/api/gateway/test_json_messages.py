@@ -1,7 +1,5 @@
 """The JSON codec, compared with the protobuf library's, and with malformed input."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

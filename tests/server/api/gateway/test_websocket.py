@@ -1,7 +1,5 @@
 """Web pages make calls through WebSockets, with the client of a well-known library in their place."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

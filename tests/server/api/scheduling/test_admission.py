@@ -1,7 +1,5 @@
 """Costly writes wait for each other, and small writes never wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

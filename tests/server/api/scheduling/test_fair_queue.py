@@ -1,7 +1,5 @@
 """Clients get their turn, even next to one that floods the queue."""
 
-from __future__ import annotations
-
 from oarlock.server.api.scheduling.fair_queue import FairQueue
 
 HERE = "ipv4:10.0.0.1:"

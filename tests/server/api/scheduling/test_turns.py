@@ -1,7 +1,5 @@
 """Reads on the event loop: a few milliseconds per iteration, and fair between clients."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Few worker threads for many clients: each gets its turn, except those that have disconnected."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Watchers on the hub of a real store: each hears its part of history exactly once, whatever happens."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

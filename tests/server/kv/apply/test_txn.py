@@ -1,7 +1,5 @@
 """Transactions on one store. tests/compat compares them with a real etcd's."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The rules for the content of a transaction."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Limits for what a write may read, because all members apply it at the same time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

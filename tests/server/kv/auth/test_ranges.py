@@ -1,7 +1,5 @@
 """Merged permissions, compared with a slow and obvious model that checks one key after the other."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

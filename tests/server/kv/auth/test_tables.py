@@ -1,7 +1,5 @@
 """Users, roles and rights in the store: refusals, tokens, restarts and snapshots."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Files of bbolt: written, read and damaged. `tests/integration/test_exchange.py` has those of etcd."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -3,8 +3,6 @@
 `scripts/check_package.py` checks the same with the lowest allowed version of lmdb.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import closing

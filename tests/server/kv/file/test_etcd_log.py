@@ -4,8 +4,6 @@ The entries are those that etcd 3.4.16 writes. After a clean shutdown, its datab
 than the last, because it only counts those that change a key, a user or a role.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 `tests/integration/test_exchange.py` has those of a real etcd.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A copy is the state at one index, whatever is written meanwhile, and never blocks a write."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

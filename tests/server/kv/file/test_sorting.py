@@ -1,7 +1,5 @@
 """Entries are sorted in pieces, as if all of them were sorted at once."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The reference model behaves as etcd's documentation says."""
 
-from __future__ import annotations
-
 from oarlock.sim.workloads.etcd.model import EtcdModel, Lease
 from oarlock.sim.workloads.etcd.operators import SETUP
 from oarlock.sim.workloads.etcd.requests import (

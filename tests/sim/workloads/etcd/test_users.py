@@ -1,7 +1,5 @@
 """The reference model of access control behaves as etcd's documentation says."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.sim.workloads.etcd.users import (

@@ -1,7 +1,5 @@
 """The events that a watch received are compared with those that it should have received."""
 
-from __future__ import annotations
-
 import pytest
 
 from oarlock.rpc.etcd_pb import kv_pb2

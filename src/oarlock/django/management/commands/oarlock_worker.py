@@ -1,7 +1,5 @@
 """`manage.py oarlock_worker`: runs the tasks of a `TaskBackend`."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from argparse import ArgumentParser, ArgumentTypeError

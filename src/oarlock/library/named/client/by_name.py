@@ -1,7 +1,5 @@
 """`ByName`: the calls with which a `Cluster` returns and lists named structures."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, overload
 

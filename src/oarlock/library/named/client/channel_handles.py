@@ -1,7 +1,5 @@
 """The calls of channels, written once for clients with and without asyncio."""
 
-from __future__ import annotations
-
 from oarlock.library.named.client.handles import Either, Handle
 from oarlock.library.named.state.structures import Structures
 

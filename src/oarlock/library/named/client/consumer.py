@@ -13,8 +13,6 @@ signal handler may interrupt them, so they use no locks, and hand things over in
 dictionaries. Waits, renewals and changes of subscriptions run on the client's background loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """`ConsumerLease`: a client's side of one lease of a consumer, with its subscriptions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ A take is logged with the names of its queues, and every member visits each one.
 first learns from its member which of them have jobs, and names only those.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Coroutine
 from typing import Any, NamedTuple

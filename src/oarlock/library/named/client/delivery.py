@@ -1,7 +1,5 @@
 """`Delivery`: a job or a message that a consumer has handed to its program."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Any, NamedTuple, Protocol, cast
 

@@ -1,7 +1,5 @@
 """Describes a worker, and the failure of its attempt, for a job's history."""
 
-from __future__ import annotations
-
 import traceback
 
 from oarlock.library.access import Access

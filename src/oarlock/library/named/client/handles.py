@@ -1,7 +1,5 @@
 """The calls of named dictionaries, counters and sets, written once for clients with and without asyncio."""
 
-from __future__ import annotations
-
 from collections.abc import (
     AsyncIterator,
     Awaitable,

@@ -12,8 +12,6 @@ What JSON lacks is written as an object with one key:
 =====================================  ================================================================
 """
 
-from __future__ import annotations
-
 import base64
 import math
 from contextlib import suppress

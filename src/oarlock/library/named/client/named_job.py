@@ -1,7 +1,5 @@
 """The `Job` of a named queue, which has an ID, reports its errors, and joins transactions, and its source."""
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Awaitable, Callable, Coroutine

@@ -1,7 +1,5 @@
 """The calls of named queues, written once for clients with and without asyncio."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Iterable
 from typing import get_args

@@ -1,7 +1,5 @@
 """The calls that add steps on a queue or a channel to a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from oarlock.library.durations import Duration, in_seconds

@@ -3,8 +3,7 @@
 Members treat values as opaque, and a logged command must keep its effect. So the caller checks.
 """
 
-from __future__ import annotations
-
+from annotationlib import Format, get_annotations
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -28,7 +27,7 @@ _NEVER_STORED = ("default", "expected")
 
 def _places_of_values(command: Callable[..., Any]) -> list[int]:
     """Return the positions of the arguments whose values a command may store."""
-    *parameters, _ = command.__annotations__.items()
+    *parameters, _ = get_annotations(command, format=Format.STRING).items()
     return [
         place
         for place, (name, annotation) in enumerate(parameters)

@@ -4,8 +4,6 @@ One value of another type makes `copy` and `scan` raise. Members do not know the
 values show it: a value with fields or enums has their description, and any other one is an example.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal

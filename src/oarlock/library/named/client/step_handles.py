@@ -1,7 +1,5 @@
 """The calls that add steps to a transaction, for dictionaries, counters and sets."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from operator import eq

@@ -11,8 +11,6 @@
 `oarlock.library.named.state.steps` is the member's side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from types import TracebackType
 from typing import Any, Protocol, Self, overload

@@ -4,8 +4,6 @@ Such a value is *partial*. Writing it unchanged stores the original again. Writi
 lose the fields, so `oarlock.library.named.client.values` refuses that.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import weakref

@@ -1,7 +1,5 @@
 """`Values`: encodes and validates the values of a named structure, in the client."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from functools import lru_cache, partial

@@ -5,8 +5,6 @@ message whose receipt the subscriber has not confirmed. If the channel has dropp
 its limits, the subscriber sees a gap in the numbers.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator
 from itertools import islice

@@ -4,8 +4,6 @@ A consumer's jobs are tasks without a deadline of their own, so one renewal cove
 ends, they return to their queues. Its takes are numbered, so that it can undo one whose response it lacks.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """`ConsumerTable`: the leases and subscriptions of consumers. Each queue knows which jobs they hold."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from itertools import islice

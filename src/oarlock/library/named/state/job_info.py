@@ -1,7 +1,5 @@
 """`JobInfo`: one job of a named queue, as `NamedQueue.jobs` lists it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cached_property

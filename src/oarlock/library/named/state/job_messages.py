@@ -3,8 +3,6 @@
 The log stores these structs. A field that is added later needs a default.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Literal
 

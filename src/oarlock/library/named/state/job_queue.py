@@ -7,8 +7,6 @@ level, no history is recorded, so the entries are exactly those of Oarlock 0.3.
 All indexes follow from the entries, and none has to change when a delay ends or a task expires.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import struct

@@ -5,8 +5,6 @@ Below feature level 3, sizes and snapshots are still those of 0.3, in which each
 nothing has to be converted when the level rises.
 """
 
-from __future__ import annotations
-
 import math
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """`operation`: declares what members and clients need to know about a command or a query of `Structures`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 The position in a scan is then just a key. It means the same to every member, whatever has changed meanwhile.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 

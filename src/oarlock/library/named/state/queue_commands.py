@@ -1,7 +1,5 @@
 """The commands and queries of named queues. Like all methods of `Structures`, they are a stored format."""
 
-from __future__ import annotations
-
 from oarlock.batteries.queue import Task
 from oarlock.library.named.state.job_messages import (
     WORKER_BYTES_MAX,

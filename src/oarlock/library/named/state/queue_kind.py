@@ -1,7 +1,5 @@
 """A named queue, with its size and the schemas of its items."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from itertools import islice

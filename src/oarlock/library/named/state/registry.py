@@ -1,7 +1,5 @@
 """`Registry`: keeps the named structures, accounts for their size, and writes their snapshots."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from functools import cache, partial

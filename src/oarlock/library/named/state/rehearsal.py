@@ -5,8 +5,6 @@ has to be all or nothing is first *rehearsed*. The commands of dictionaries, cou
 *excerpt*, a structure of the same kind that has only the keys which they touch, without their TTLs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any

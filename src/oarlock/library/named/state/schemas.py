@@ -9,8 +9,6 @@ written.
 stripped values, and comparing those is as good as comparing the originals.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,6 @@ they would raise. Only then do they run, so a transaction that fails has changed
 step with an expected result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import Any, NamedTuple
 

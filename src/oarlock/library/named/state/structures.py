@@ -7,8 +7,6 @@ them. Values are opaque bytes, so members never need the code of their clients.
 `docs/internals/library.md` has the recipe for a new operation.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Hashable, Sequence

@@ -1,7 +1,5 @@
 """What operators see of the structures: enough to tell why a queue is stuck, without reading its jobs."""
 
-from __future__ import annotations
-
 import msgspec
 
 SUMMARIES_MAX = 250

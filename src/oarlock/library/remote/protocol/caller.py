@@ -1,7 +1,5 @@
 """`Caller`: makes requests and runs commands exactly once, on the connections that a driver provides."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Protocol

@@ -1,7 +1,5 @@
 """`Conversation`: turns the requests of one connection into bytes, and its bytes into responses."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ The client fails over to another member if the current one closes the connection
 does not respond, or reports that it cannot confirm a read. It tries the endpoints in rounds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

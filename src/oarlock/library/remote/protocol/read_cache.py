@@ -5,8 +5,6 @@ holds from end to end. A result is only used while the client has seen no later 
 includes the client's own writes, and no read goes back.
 """
 
-from __future__ import annotations
-
 from oarlock.library.remote.messages import Result
 
 BYTES_MAX = 4 << 20

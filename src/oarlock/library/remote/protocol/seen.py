@@ -1,7 +1,5 @@
 """`Seen`: what a client remembers of its cluster. Its drivers share it, and a forked child inherits it."""
 
-from __future__ import annotations
-
 from bisect import insort
 
 from oarlock.library.remote.failures import Failure

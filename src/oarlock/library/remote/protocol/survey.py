@@ -5,8 +5,6 @@ a cluster, at its first connection or after a restore, greets all its endpoints.
 ones if a majority agrees, because two majorities overlap. It still judges their late answers.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import combinations

@@ -1,7 +1,5 @@
 """`Costs`: tells the heavy queries from the others, by the CPU time that their methods have taken so far."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from time import thread_time

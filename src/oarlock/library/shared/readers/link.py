@@ -1,7 +1,5 @@
 """`ReaderLink`: the member's end of one reader."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The messages between a member and its readers. Both run the same code, so these have no versions."""
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.decoders import msgpack_decoder

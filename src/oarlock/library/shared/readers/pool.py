@@ -1,7 +1,5 @@
 """`ReaderPool`: gives a member's heavy queries to its readers, which it starts on demand."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

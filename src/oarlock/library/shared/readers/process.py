@@ -1,7 +1,5 @@
 """A reader's process: runs one query at a time, until its member closes the socket or kills it."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import socket

@@ -4,8 +4,6 @@ A reader inherits all that the member had loaded when the forker was split off. 
 itself, from files that a deployment may have replaced since the member read them.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from types import CodeType

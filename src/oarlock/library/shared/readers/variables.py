@@ -4,8 +4,6 @@ The database is the only state. But a program may keep a cache or a setting in a
 which works as long as one process runs all methods. In doubt, a query stays in the member.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from inspect import getattr_static

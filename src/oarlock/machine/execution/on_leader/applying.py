@@ -3,8 +3,6 @@
 Nothing here may decide against an entry's statements, because later entries were computed from their effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`Executor`: runs calls on the leader, and turns them into log entries. It leaves the state as it was."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ The member's ID follows the last field of the `Call`, where decoding ignores it.
 it logs the call.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import astuple
 
 from oarlock.decoders import msgpack_decoder

@@ -4,8 +4,6 @@ Its entry is that of any other command. The name is not among those of Oarlock's
 member would have to run: a leader that does not know it logs a refusal, as for any command that it lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """`Signatures`: tells whether this member's class reads a call and its result as the leader's has."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ As in etcd, a token takes precedence over a certificate. There are two kinds of 
 (`oarlock.server.api.access.jwt_tokens`) are signed, and not stored.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Any, Protocol
 

@@ -18,8 +18,6 @@ up with the leader and repeats the check.
 If this member's data differs from the majority's, `Authorizer.close_keys` rejects all access to keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -7,8 +7,6 @@ Each token contains the auth revision at which it was issued. After any change t
 writes with an older token are rejected, and clients have to authenticate again.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

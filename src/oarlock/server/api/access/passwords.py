@@ -4,8 +4,6 @@ bcrypt is deliberately slow, so it must not run on the event loop. A single work
 logins from occupying every CPU, and fair queuing keeps one client from starving the others.
 """
 
-from __future__ import annotations
-
 import base64
 
 import bcrypt

@@ -8,8 +8,6 @@ of the store first, and builds the backup from that copy. The backup is then str
 reads it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import shutil

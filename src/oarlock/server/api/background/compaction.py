@@ -4,8 +4,6 @@ A compaction is a command in the log. The command only sets the oldest revision 
 member then removes the older history in the background (`oarlock.server.api.background.reclaim`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -17,8 +17,6 @@ While the CORRUPT alarm is active, the cluster rejects writes, but healthy membe
 
 Data can only diverge through a bug, or a bit flip on disk or in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

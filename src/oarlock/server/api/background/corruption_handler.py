@@ -10,8 +10,6 @@ Once the whole rebuilt store has been verified, the member disarms the CORRUPT a
 active because an earlier check found a mismatch, but no majority with the same hash.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -13,8 +13,6 @@
 A member clears its alarm once space is freed, for example by a compaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 The work is done in small steps, and clients are served in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -14,8 +14,6 @@ A member that started with existing data sends no snapshots until it has checked
 corruption does not spread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Manages a member's store across restarts, in the server and in the simulator."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The call objects implement `oarlock.rpc.grpc.Call` and `oarlock.rpc.grpc.ServerS
 writes protobuf bytes, as in a gRPC call, and the call object converts the messages from and to JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

@@ -10,8 +10,6 @@ Every gRPC method is therefore available as JSON.
     calls           the call objects, which turn a handler's replies into HTTP responses
 """
 
-from __future__ import annotations
-
 from functools import cache, partial
 from typing import Final
 

@@ -8,8 +8,6 @@ The protobuf library's own JSON codec is not used: it accepts more than etcd, ha
 and takes five times as long.
 """
 
-from __future__ import annotations
-
 import binascii
 import json
 import re

@@ -1,7 +1,5 @@
 """The HTTP paths of the JSON gateway, and the gRPC method for each, as in etcd's latest 3.5 releases."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _TABLE = """

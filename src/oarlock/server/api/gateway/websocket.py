@@ -5,8 +5,6 @@ sends one line of the response per message. Browsers cannot set headers on a Web
 passed as the subprotocol list ``Bearer, TOKEN``.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Estimating the cost of a large write can take nearly as long as applying the wri
 dedicated thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -5,8 +5,6 @@ cannot increase its share by opening more connections. When the queue is full, t
 client that occupies the most space is evicted.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 from math import inf

@@ -5,8 +5,6 @@ event loop wait for the next. Reads are also delayed while their client is slow 
 buffering more responses would use too much memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from time import perf_counter

@@ -6,8 +6,6 @@ running. A job is skipped if its client has disconnected, and delayed while its 
 earlier responses.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

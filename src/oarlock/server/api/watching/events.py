@@ -1,7 +1,5 @@
 """Watch events, encoded only once for all watchers."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from operator import attrgetter
 

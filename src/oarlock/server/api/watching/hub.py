@@ -8,8 +8,6 @@ or if its client is too slow. Unsynced watchers are served from the store's hist
 The Lock and Election services wait for keys with `oarlock.server.api.watching.internal_watch`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_left, bisect_right

@@ -1,7 +1,5 @@
 """In-process watches, for services such as Lock and Election."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

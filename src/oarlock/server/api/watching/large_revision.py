@@ -4,8 +4,6 @@ A watcher has to receive a revision as a whole. Finding and encoding all its eve
 event loop for longer than the election timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from oarlock.server.api.watching.events import Batch, Change

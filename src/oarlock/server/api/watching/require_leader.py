@@ -6,8 +6,6 @@ it rejects new calls that carry `hasleader: true`. After a timeout, the member a
 carry `hasleader: true`, so that the client can fail over to another member.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from oarlock.rpc.grpc import Call, RpcError, Server, ServerStream, StreamHandler, UnaryHandler

@@ -4,8 +4,6 @@ History is read in chunks, only as fast as the client accepts it. A slow client 
 still receives every change in order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

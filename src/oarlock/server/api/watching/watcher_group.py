@@ -9,8 +9,6 @@ each prefix of the key is looked up in the index of ranges. Each range found is 
 contains the key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import takewhile
 from typing import NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Applies the alarm command, and rejects the requests that an active alarm forbids."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from oarlock.rpc.etcd_pb import rpc_pb2

@@ -9,8 +9,6 @@ before auth was enabled has no user name, so it is rejected if it needs a permis
 A rejected command raises `AuthRefused` and changes nothing.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Callable

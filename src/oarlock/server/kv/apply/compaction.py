@@ -9,8 +9,6 @@ version of the same key is removed. Removal also drops tombstones, except those 
 where a watch may start. The next compaction removes the remaining tombstones.
 """
 
-from __future__ import annotations
-
 import struct
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Dispatches a committed command to the handler for its request type."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -6,8 +6,6 @@ cluster clock, and `Expire` only revokes leases whose deadline is before its tim
 never expires early, even if the leader wrongly considered it expired.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

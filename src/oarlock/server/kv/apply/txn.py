@@ -9,8 +9,6 @@ Errors that do not depend on the store's state are found earlier, when the reque
 `oarlock.server.kv.apply.txn_validation`.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple

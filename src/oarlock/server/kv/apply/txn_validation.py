@@ -8,8 +8,6 @@ The rules match etcd's, including its loopholes. A nested transaction may delete
 transaction puts. An open-ended delete (`range_end` is a zero byte) never conflicts with a put.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -7,8 +7,6 @@ receives a write therefore estimates its cost from local data first.
 The cost ("work") is normalized so that the largest acceptable write costs 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -8,8 +8,6 @@ main revision, and all its changes share that number. The sub revision numbers t
 When one command expires several leases, each lease's deletions get their own main revision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import lmdb

@@ -4,8 +4,6 @@ The messages are for Oarlock's own logs; `oarlock.server.api.errors` has the mes
 expect.
 """
 
-from __future__ import annotations
-
 import enum
 
 from oarlock.server.kv.errors import KvError

@@ -6,8 +6,6 @@ permission for what it changes. To use a lease, a user needs write permission fo
 a transaction, the comparisons and the operations of both branches are checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ As in etcd, adjacent and overlapping ranges are merged: a user who may read [a, 
 through another may request [b, d).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 

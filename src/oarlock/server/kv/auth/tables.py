@@ -7,8 +7,6 @@ whether auth is enabled. As in etcd, every change to users or roles increments t
 `oarlock.server.kv.auth.permissions` derives a user's permissions from these records.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ two records for each token: one to look it up, and one to find expired tokens. E
 a new token is granted.
 """
 
-from __future__ import annotations
-
 import struct
 
 import lmdb

@@ -13,8 +13,6 @@ leaf     keys and values; the value of a bucket points to its own tree
 A small bucket is stored inline: the bucket's value contains a leaf page with all of its keys.
 """
 
-from __future__ import annotations
-
 import struct
 
 from oarlock.errors import StorageError

@@ -1,7 +1,5 @@
 """Reads a bbolt file: its buckets, and the keys and values in them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Writes a bbolt file from sorted keys, page by page."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import BinaryIO
 

@@ -5,8 +5,6 @@ remaining records may take several times the space that they need. Defragmentati
 time and reinserts them in order, which fills the pages. The content of the store stays the same.
 """
 
-from __future__ import annotations
-
 import lmdb
 import msgspec
 

@@ -7,8 +7,6 @@ The database records the last applied entry as its consistent index. etcd 3.4 on
 entry changes a key, a user or a role, so no-op entries may follow it even after a clean shutdown.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path

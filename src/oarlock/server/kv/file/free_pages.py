@@ -8,8 +8,6 @@ The layout is that of LMDB 0.9: native byte order, page headers of 16 bytes, nod
 key. The tree has only a few pages, whatever the size of the file.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from array import array

@@ -4,8 +4,6 @@ A snapshot ends with the SHA-256 of everything before it. The database of a stop
 `member/snap/db`, has no SHA-256 digest.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import mmap

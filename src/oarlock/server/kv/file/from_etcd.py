@@ -7,8 +7,6 @@ cluster's membership is not imported.
 Changes are streamed, so only the keys attached to leases are held in memory.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Callable

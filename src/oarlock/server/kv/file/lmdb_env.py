@@ -5,8 +5,6 @@ space is preallocated. Preallocation does not help on copy-on-write file systems
 writes with system calls, which report ENOSPC.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

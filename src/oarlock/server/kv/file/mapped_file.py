@@ -14,8 +14,6 @@ map has to grow while a snapshot is being copied, the copy is aborted, so that w
 aborts rare, the file is enlarged before a copy starts.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -3,8 +3,6 @@
 LMDB never shrinks its file, so the records are copied into a new one.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Generator, Iterator

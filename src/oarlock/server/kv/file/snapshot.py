@@ -24,8 +24,6 @@ rename of the data file then installs the new store. Even after a crash, the sto
 the old or the new store.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import shutil

@@ -4,8 +4,6 @@ LMDB writes sorted entries to consecutive pages. Unsorted inserts would touch al
 repeatedly, and keep them resident.
 """
 
-from __future__ import annotations
-
 import heapq
 import struct
 import tempfile

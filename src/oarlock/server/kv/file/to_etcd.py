@@ -4,8 +4,6 @@ etcd's tools can read the result, and an etcd cluster can be restored from it. `
 conversion. The source is a snapshot, so it does not change during the export.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

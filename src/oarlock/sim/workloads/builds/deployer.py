@@ -5,8 +5,6 @@ Afterwards, it gives all members one build that works, and waits for the health 
 runs a build once more if the status asks for that. It never accepts a new outcome, so no answer may change.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ of harmless edits. In either kind, a value that differs between hosts can give e
 In some runs, all hosts lose power at once, and return with an edit.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager

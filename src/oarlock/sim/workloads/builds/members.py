@@ -1,7 +1,5 @@
 """`BuildMembers`: the members' side of a workload with builds."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

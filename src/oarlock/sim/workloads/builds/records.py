@@ -1,7 +1,5 @@
 """`Records`: stands in for the checksum files of a host, as far as a power failure concerns them."""
 
-from __future__ import annotations
-
 from oarlock.sim.engine.member import SimMember
 
 

@@ -1,7 +1,5 @@
 """Deploys a build that cannot work to a healthy cluster, which has to go on serving, and rolls it back."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from oarlock.sim.engine.member import SimMember

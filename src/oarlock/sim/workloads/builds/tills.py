@@ -3,8 +3,6 @@
 All of them answer in euros. So an answer is wrong if an upgrade has not run yet, or has run twice.
 """
 
-from __future__ import annotations
-
 import logging
 
 from oarlock.machine import StateMachine, command, query, upgrade

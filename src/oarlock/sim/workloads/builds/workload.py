@@ -4,8 +4,6 @@ Every payment has its own number, and its answer is the new total. So the final 
 whether it still holds, and where it belongs in the order of the calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Checks the etcd workload: replays the log on a reference model, and compares every response."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import chain
 

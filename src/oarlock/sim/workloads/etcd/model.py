@@ -4,8 +4,6 @@ The model was written from etcd's documentation, not from `oarlock.server.kv`, s
 share the store's bugs. `KvModel` models the keys and their versions.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from oarlock.sim.workloads.etcd.requests import (

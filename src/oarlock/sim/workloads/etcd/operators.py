@@ -3,8 +3,6 @@
 There are few users and roles, so that most changes affect a user with requests in flight.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

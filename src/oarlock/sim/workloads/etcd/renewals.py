@@ -1,7 +1,5 @@
 """Records the lease renewals that bypass the Raft log, and checks that no lease expired early."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 

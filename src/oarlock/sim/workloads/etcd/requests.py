@@ -1,7 +1,5 @@
 """Defines the requests and responses of simulated etcd clients, and converts requests to store commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

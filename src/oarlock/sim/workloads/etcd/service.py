@@ -12,8 +12,6 @@ Like the real gRPC services, this module attaches the user's name to each comman
 reads, and removes compacted data.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

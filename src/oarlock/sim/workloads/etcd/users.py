@@ -5,8 +5,6 @@ share the store's bugs. The model represents a user as a set of roles, and a rol
 Nothing is cached: each permission is computed from the current users and roles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

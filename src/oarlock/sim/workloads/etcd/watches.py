@@ -4,8 +4,6 @@ Events reach the client without network delay. When the member's process dies, t
 watch at any member. Each watch must deliver all changes from its start revision, exactly once and in order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 

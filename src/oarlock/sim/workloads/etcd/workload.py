@@ -24,8 +24,6 @@ the reference model in `model`, and verifies
   have the same data.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path

@@ -4,8 +4,6 @@ Each client has one consumer of two queues and a channel. All clients share a `L
 told, against which they check each delivery at once, so the checks also hold across restores.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ The usual clients, faults and checks continue meanwhile. In addition, one client
 first divergence until after the last repair, and a rival keeps asking the members for that lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress

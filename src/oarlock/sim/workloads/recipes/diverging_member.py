@@ -1,7 +1,5 @@
 """`DivergingMember`: a simulated library member whose state can be damaged, as by a faulty command."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

@@ -5,8 +5,6 @@ linearization order. The checks therefore need no search: they verify that the r
 the object, and that it agrees with real time.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal

@@ -1,7 +1,5 @@
 """What a client of the workload `recipes` does, in a simulation or in a real process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -10,8 +10,6 @@ A restore loses acknowledged writes, so the history is no longer linearizable. I
 - a rolling restart of an idle cluster neither sets the cluster clock back nor makes it run fast.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence

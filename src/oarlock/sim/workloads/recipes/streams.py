@@ -1,7 +1,5 @@
 """Simulated TCP connections: reliable, ordered byte streams that stall while their link is cut."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

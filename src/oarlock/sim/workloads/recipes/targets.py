@@ -1,7 +1,5 @@
 """The same calls on two state machines: a class with batteries, and named structures."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 from oarlock.batteries import Counter, Dict, Locks, Parts, Queue

@@ -4,8 +4,6 @@ Each job moves an amount from one dictionary to another, in the transaction that
 are kept in the same transactions, so they have to balance in every state, even in one from a backup.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

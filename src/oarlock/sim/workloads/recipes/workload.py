@@ -1,7 +1,5 @@
 """Simulates remote clients that use locks, queues and watches, with the production client and service."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Checks the clients' answers against the final ledger, which gives the order in which they took effect."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import pairwise

@@ -4,8 +4,6 @@ Each payment computes its row from the one before. All answers are in euros, whe
 rows to a smaller unit. So an answer is wrong if an upgrade has run twice, or only in part.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from contextlib import suppress

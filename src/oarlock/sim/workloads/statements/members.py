@@ -1,7 +1,5 @@
 """`LedgerMembers`: the members' side of the `statements` workload."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

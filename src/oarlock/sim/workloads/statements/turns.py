@@ -3,8 +3,6 @@
 That thread and the simulation take turns, and never run together. So a seed still determines the run.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """`StatementsWorkload`: clients that pay and read, with and without sessions and locks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
