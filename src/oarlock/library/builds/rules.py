@@ -1,9 +1,40 @@
 """The decisions of a deployment with builds, as pure functions.
 
+Raft assumes that all members apply an entry alike. A rolling deployment breaks that assumption, because old
+and new code run side by side, and may give one command different effects. A vote could restore one state
+afterwards, but not the answers that callers already have.
+
+So the invariant is that **one build executes each entry**. A *build* is the code that a member runs. The log
+is divided into *tenures*, each of which begins with an entry that names the build *in force*. A member with
+another build *stands by*: it votes and stores entries, but stops applying them at the first command, and goes
+on from a snapshot that the build in force has written. Each command carries the *stamp* of the tenure in
+which it was validated. In any other tenure it is *void*, so no member executes it, and its proposer can
+submit it again.
+
+A deployment from build A to build B takes these steps:
+
+1. Members restart with B, one after another, and stand by. They forward their calls to members with A.
+2. Once a majority has B, it is the *successor*, and a *paused* tenure of A begins. Nothing is proposed in it,
+   so the snapshot that A now writes has every command. `Custody` says which snapshot a member owes.
+3. A member with B loads that snapshot, and *rehearses* its upgrades: it tries them without logging anything.
+4. If they succeed, that member logs the tenure of B. If they fail, B is *unfit*, and A resumes.
+
+If the last member with A is lost before step 2 has ended, nobody can write the snapshot. A member with other
+code but the same name of the build is then an *heir*, which may replay the commands that `may_inherit`
+allows. For all others, the cluster waits until A runs again, or an operator accepts a new outcome.
+
+An *automatic* build has no name from the program, only a checksum of its code. It must not need an operator
+where a cluster without builds would go on. So if no majority shares one, the members tell builds apart by a
+coarser `Basis`, and at last *open* the tenure, in which all of them execute. Members that count as one build
+although their classes declare different versions are *twins*.
+
 Safety rests on the first section, which depends only on the log and on the member's own state. The others
 decide from what members have reported, which may be outdated. A wrong decision there costs time, but changes
 no answer. The exceptions are `must_open` and `first_unclaimed`, with which automatic builds go on where a
 named one would wait.
+
+`BuildTracker` and `oarlock.library.deployment` act on these rules. The alternatives are in
+`docs/internals/decisions/0018-one-build-executes-each-entry.md`.
 """
 
 import enum

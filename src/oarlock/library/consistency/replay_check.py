@@ -1,8 +1,14 @@
 """`ReplayCheck`: decides whether a replay has reproduced what was acknowledged.
 
-A member replays the log since its last snapshot with its current code. If the code has changed, old commands
-may have another effect, and acknowledged writes would silently be lost on every member. The evidence is what
-the previous run has recorded: a checksum of each result, checksums of the state, and its `Code`.
+A member that starts *replays* the log since its last snapshot, with its current code. If the code has
+changed, old commands may have another effect, and acknowledged writes would silently be lost. A comparison
+with other members would not show that, because all of them may have restarted with the same new code.
+
+So the invariant is that **changed code goes on from a replay only if that has the outcome of the previous
+run**. The evidence is what that run has recorded: a checksum of each result, checksums of the state at some
+indexes, and its `Code`. An equal state confirms all entries before it, so the check only has to judge those
+after the last such index, `equal_at`. A replay that is *refused* halts the member, and leaves the log from
+which the previous code can rebuild the state. One that is *reported* goes on, and logs an error.
 
 | evidence | changed code | unchanged code |
 |---|---|---|
@@ -11,8 +17,9 @@ the previous run has recorded: a checksum of each result, checksums of the state
 | a result differs | refused | refused, unless `Excuses` has one; then reported |
 | no complete checksum of the state follows a changed command | refused | |
 
-Unchanged code is only refused for a result, which a caller may have had. A state can differ harmlessly.
-A canary that returns to the majority's code is never refused: see `RecordedChecksums.canary_of`.
+A refusal can halt all members at once, and unchanged code has no previous version to return to. So it is only
+refused for a result, which a caller may have had. A state can differ harmlessly. A canary that returns to the
+majority's code is never refused: see `RecordedChecksums.canary_of`.
 
 Logged statements do not depend on the code. Their replay is only verified with another version of SQLite.
 """

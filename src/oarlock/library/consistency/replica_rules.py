@@ -1,7 +1,28 @@
 """The verdicts of the consistency check, as pure functions: which member is wrong, and who is right.
 
-`docs/internals/library.md` explains them. `oarlock.library.consistency.replica_check` collects the checksums,
-and acts on these rules.
+Raft gives all members the same log, but their states can still differ: a command may not be deterministic, or
+may have been edited while no build was in force. So members exchange a checksum of each result, and from time
+to time a checksum of each part of the state at one index. Each member judges only itself.
+
+A member is *outvoted* if a quorum of the voters agrees on another checksum than its own. Learners are
+compared too, but do not count towards a quorum. An outvoted result makes a member *suspect* until its state
+has been compared. With an outvoted state, it halts, puts that state into quarantine, and loads the snapshot
+of a *source*: a member of the quorum that is itself outvoted in nothing. A checksum is *disputed* if its
+values differ and no quorum agrees on one. It also counts as disputed if there is no source, because all
+members would then halt, and wait for each other.
+
+A repair overwrites a state, and a diagnosis can be wrong on all members at once. So the invariant is that
+**a member gives up its state only for that of a quorum, or to end a dispute that a deployment explains**. Any
+other dispute is only reported. Checksums are no evidence if correct members may differ in them, as they do in
+their caches: see `comparable_sums` and `may_judge`.
+
+A deployment without a build in force may leave no quorum, because each member has run the new code since its
+own restart. While it goes on, the members follow the *eldest*, which has run that code longest
+(`member_to_adopt_from`). Once all voters have the same source files, they follow the state that the most
+voters have (`final_source`). A deployment is *unsettled* from the time that any member's code changes, until
+this member has taken another's state, or has seen all members agree. Afterwards, it explains no dispute.
+
+`oarlock.library.consistency.replica_check` collects the checksums, and acts on these rules.
 """
 
 from array import array

@@ -1,9 +1,26 @@
 """`Code`: identifies the code of a state machine, so that a replay knows which commands have changed.
 
-Members store and exchange these checksums, and take any difference for an edit of the program. So only the
-program's own files count, and an upgrade of Oarlock or of Python's patch version has to leave all checksums
-as they are. Two things give unedited code other ones: another minor version of Python, and another *revision*
-of this analysis. `Code` records both, so that such a difference is not mistaken for an edit.
+A member that restarts runs logged commands again, and members run them side by side. Both are only right if a
+command still does what it did. No analysis can decide that, so this module answers an easier question: is the
+code that a command can reach still the same? A checksum of the source files would be too coarse for that. It
+changes with a comment, does not name the edited command, and misses a constant from the environment.
+
+Each command, upgrade and constructor is therefore a *root*. From a root, `_Reach` follows every name in the
+bytecode to all that it may refer to in the program, and goes on from there. It collects *findings*: the
+bytecode of a function, the value of a constant, or the version of a library, which it does not enter. The
+checksum of a root is that of its sorted findings. It can change without a change of behavior, because a name
+may refer to several things. It also misses what no name leads to, such as the contents of a file. So
+`ReplayCheck` and the comparison of members still look at the outcomes.
+
+The users of these checksums have to overlook different things, so there are several views of one walk.
+`Code.commands` has all findings. The *logic* ignores how records are declared. A *body* also ignores
+constants, which may hold settings. A *detail* has what the others lack, such as the names of parameters.
+
+The invariant is that **an unedited program keeps its checksums**, because members store and exchange them,
+and take any difference for an edit. So only the program's own files count, and an upgrade of Oarlock or of
+Python's patch version has to leave all checksums as they are. Two things give unedited code other ones:
+another minor version of Python, and another *revision* of this analysis. `Code` records both, so that such a
+difference is not mistaken for an edit.
 """
 
 import dis
