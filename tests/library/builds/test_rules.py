@@ -2,7 +2,6 @@
 
 from typing import Any
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -75,10 +74,6 @@ def test_an_operator_can_only_accept_what_no_running_member_can_execute() -> Non
     assert rules.accepting_tenure(THREE, TENURE, {1: ahead}) is None
     starting = replace(OLD, condition=Condition.BEHIND)
     assert rules.accepting_tenure(THREE, TENURE, {1: ahead, 2: NEW, 3: starting}) is None
-
-
-def test_a_report_tells_a_member_of_0_10_that_a_switch_has_to_pause() -> None:
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(OLD))["is_hasty"] is False
 
 
 def test_a_tenure_of_0_7_gets_its_source_files() -> None:
@@ -230,6 +225,12 @@ def test_an_open_tenure_ends_only_for_a_majority_that_can_write_snapshots() -> N
     assert rules.proposal(THREE, failing[1], failing, None) is None
     sound = automatic(1, 1, 2, tenure=OPEN)
     assert rules.proposal(THREE, sound[1], sound, None) == Tenure(3, is_paused=True)
+
+
+def test_beside_a_member_without_a_build_one_name_ends_an_open_tenure_as_in_0_11() -> None:
+    reports = automatic(1, 2, tenure=OPEN) | {3: Report("", Condition.CURRENT, OPEN, 20)}
+    for own in reports.values():
+        assert rules.proposal(THREE, own, reports, None) == Tenure(3, is_paused=True)
 
 
 def test_an_entry_is_unclaimed_only_if_every_member_says_so() -> None:

@@ -42,12 +42,7 @@ def remove_member(data_dir: Path, name: str) -> None:
 
 
 def _status_of(data_dir: Path) -> Status:
-    try:
-        response = response_to(data_dir, "status", _SECONDS)
-    except OarlockError as error:
-        if error.code == "unsupported_request":  # compat-peer: 0.10
-            error.add_note("the member's release of Oarlock takes this command only with --config")
-        raise
+    response = response_to(data_dir, "status", _SECONDS)
     try:
         return json_decoder(Status).decode(response)
     except DECODE_ERRORS:

@@ -176,7 +176,6 @@ class Report(msgspec.Struct, frozen=True):
     """Whether it has failed to write the snapshot that another build needs."""
     was_ready: bool = False
     """Whether it has been healthy since its start."""
-    is_hasty: bool = False  # compat-peer: 0.10, which switches builds without a pause unless it gets False
     is_rehearsing: bool = False
     rehearsed_in: Tenure | None = None
     """The tenure in which the latest successful rehearsal of its build has begun, on any member."""
@@ -254,7 +253,7 @@ def _are_automatic(reports: Reports) -> bool:
 def _supporters(build: Build, reports: Reports) -> list[NodeId]:
     """Return the members that count for the majority with which a build comes into force."""
     reliable = _reliable(reports)
-    # compat-peer: 0.10, whose members without a build pause an open tenure for any majority with one name
+    # All releases have to agree on this rule. Otherwise, one would pause a tenure that another resumes.
     if build.is_automatic and not latest_tenure(reports).build and all(e.build for e in reports.values()):
         # Otherwise, `must_open` would undo the switch.
         return [each for each in _with_build(reliable, build) if not reliable[each].lacks_snapshots]

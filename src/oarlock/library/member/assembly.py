@@ -81,7 +81,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     own: MemberAttributes
     policy: SnapshotPolicy | None
     limits: RuntimeLimits
-    skip_bootstrap_check: bool = msgspec.field(name="skip_founding_check")  # compat-peer: 0.10, in a `Hello`
+    skip_bootstrap_check: bool = msgspec.field(name="skip_founding_check")  # its name in a `Hello`
     auto_replace: bool = True
     auto_upgrade: bool = True
     build: str = ""
@@ -128,7 +128,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         """Raise `UsageError` if callers on other hosts could use the peer port without a credential.
 
         This is not part of `__post_init__`, which also runs when a shared member decodes a worker's settings.
-        Each worker decides for itself, so one that skips the check can share a member with one of 0.10.
+        Each worker decides for itself whether it skips the check.
         """
         if not (self.authenticates_peers or is_loopback(self.address.host)):
             raise UsageError(
@@ -191,7 +191,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
 
     def _config_for(self, backend: Backend) -> Config:
         """Return the core's settings for a kind of state."""
-        # compat-peer: 0.10, whose shared member refuses a worker that has this interval in its `config`
+        # These stay out of `config`, which a worker sends in its `Hello`, and a shared member compares.
         return msgspec.structs.replace(
             self.config, keep_uncovered=backend.may_omit_state, unwatched_interval=UNWATCHED_INTERVAL
         )

@@ -62,7 +62,6 @@ class Hello(msgspec.Struct, frozen=True):
     """Whether the worker's successor may start before the worker has exited, as in a reload of gunicorn."""
     optional: bool = False
     """Whether this is a worker's further connection. It keeps no member running, and gets no heartbeats."""
-    knows_starting: bool = True  # compat-peer: 0.10, whose member sends no `Starting` without it
     process: Process | None = None
 
     @classmethod

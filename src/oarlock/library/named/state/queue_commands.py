@@ -61,7 +61,7 @@ class QueueCommands(Registry):
 
     @query
     @operation(touches_anything)
-    def has_jobs(self) -> bool:  # compat-peer: 0.10, whose clients ask before a `put`
+    def has_jobs(self) -> bool:  # compat-data: 0.11, whose stored checksum of the schema covers this query
         """Return whether the cluster is at feature level 3, where jobs have IDs and histories."""
         return self._level >= Since.JOBS
 
