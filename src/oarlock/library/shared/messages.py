@@ -141,8 +141,6 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     """See `Heartbeat.interface`."""
     level: int = 0
     """See `Heartbeat.level`."""
-    number: int = 0
-    """Counts the reports of one process. A worker of 0.10 opens no further connection while it is 0."""
     listeners: Listeners | None = None
 
 
