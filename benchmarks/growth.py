@@ -25,9 +25,9 @@ from harness.systems import etcd_program, leader_of
 
 from oarlock.cli.loadgen import Load, Operation, run_load
 from oarlock.cli.loadgen.requests import TXN, key_of
-from oarlock.client.endpoints import Address
 from oarlock.errors import OarlockError
 from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc.address import Address
 from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster
 from oarlock.sim.figures.svg import Axis, Curve, chart
 

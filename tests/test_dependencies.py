@@ -372,7 +372,7 @@ def test_asyncio_tells_whether_a_loop_is_running_and_an_exception_was_retrieved(
 
 
 def test_an_http_connection_can_be_given_another_way_to_connect() -> None:
-    """Otherwise, it tries one address at a time: see `client/status_pages.py`."""
+    """Otherwise, it tries one address at a time: see `monitoring/status_pages.py`."""
 
     def connect(*arguments: object) -> None:
         raise LookupError

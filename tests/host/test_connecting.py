@@ -8,10 +8,10 @@ import pytest
 
 import oarlock
 from oarlock.client import Client
-from oarlock.client.status_pages import fetch_page
 from oarlock.host import connecting
 from oarlock.host.connecting import connect_to_first
 from oarlock.host.lookups import look_up
+from oarlock.monitoring.status_pages import fetch_page
 from oarlock.ready.statuses import gather_statuses
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, ProcessCluster

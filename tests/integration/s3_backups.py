@@ -23,7 +23,6 @@ import s3fs
 
 import oarlock
 from oarlock.cli import run
-from oarlock.client.status_pages import open_page
 from oarlock.library.backup import schedule as backup_schedule
 from oarlock.library.backup.catalog import Catalog
 from oarlock.library.backup.places import StoreFailure
@@ -31,6 +30,7 @@ from oarlock.library.backup.store import BackupStore, open_backup
 from oarlock.library.backup_file import write_backup
 from oarlock.library.past.replay import newest_snapshot
 from oarlock.library.replica import Replica
+from oarlock.monitoring.status_pages import open_page
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.snapshot_file import Label
 from tests.polling import PATIENCE, insist

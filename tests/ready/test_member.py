@@ -15,9 +15,9 @@ import pytest
 
 import oarlock.sync
 from oarlock.cli import run
-from oarlock.client.status_pages import open_page
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS
+from oarlock.monitoring.status_pages import open_page
 from oarlock.ready.member import _check
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation

@@ -18,7 +18,7 @@ import pytest
 
 import oarlock.sync
 from oarlock.cli import run
-from oarlock.client.status_pages import fetch_page, open_page
+from oarlock.monitoring.status_pages import fetch_page, open_page
 from oarlock.runtime.status import Status
 from oarlock.tls import authority
 from tests.polling import PATIENCE, have_started, insist

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 
 from oarlock.cli import run
-from oarlock.client.status_pages import open_page
+from oarlock.monitoring.status_pages import open_page
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, have_started, insist

@@ -137,7 +137,7 @@ IMPORTS = """
 import os, sys, tomllib, traceback
 from pathlib import Path
 from oarlock import Certificates, OarlockError
-from oarlock.client.status_pages import open_page
+from oarlock.monitoring.status_pages import open_page
 from oarlock.sync import Client, connect
 from oarlock.tls import client_context
 """

@@ -14,9 +14,10 @@ from contextvars import Context
 from random import SystemRandom
 from weakref import WeakValueDictionary
 
-from oarlock.client.endpoints import Address, Endpoint
+from oarlock.client.endpoints import Endpoint
 from oarlock.errors import UsageError
 from oarlock.host.concurrency.loop_affinity import running_loop
+from oarlock.rpc.grpc.address import Address
 
 _ANCHOR_SECONDS = 3600.0
 """The period of the timer through which a loop refers to its connections. Any value would do."""

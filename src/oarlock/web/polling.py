@@ -11,9 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 from ssl import SSLContext
 from typing import Final, Protocol
 
-from oarlock.client.endpoints import Address
-from oarlock.client.status_pages import fetch_page
 from oarlock.errors import UsageError
+from oarlock.monitoring.status_pages import fetch_page
+from oarlock.rpc.grpc.address import Address
 from oarlock.runtime.cluster_events import EVENTS_MAX, TEXT_CHARACTERS_MAX, ClusterEvent, EventHistory
 from oarlock.runtime.status import MemberStatus, Status
 

@@ -153,8 +153,8 @@ def _resident_bytes(options: dict[str, Any]) -> float:
     """Return the resident memory of the first endpoint, from its `/metrics`."""
     from http.client import HTTPException
 
-    from oarlock.client.endpoints import Address
-    from oarlock.client.status_pages import open_page
+    from oarlock.monitoring.status_pages import open_page
+    from oarlock.rpc.grpc.address import Address
 
     ssl = tls_context(options, HTTP1)
     url = f"{Address(options['endpoints'][0], ssl is not None).url}/metrics"

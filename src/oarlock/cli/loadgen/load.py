@@ -13,11 +13,11 @@ import msgspec
 from oarlock.cli.loadgen import clients, requests
 from oarlock.cli.loadgen.clients import BenchmarkState
 from oarlock.cli.loadgen.latency import Percentiles
-from oarlock.client.endpoints import Address
 from oarlock.errors import OarlockError, UsageError
 from oarlock.host.timeouts import wait_for
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError
+from oarlock.rpc.grpc.address import Address
 
 CALL_TIMEOUT = 30.0
 """Call timeout in seconds, long enough for the benchmark to record slow calls instead of aborting them."""

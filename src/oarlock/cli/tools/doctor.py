@@ -128,9 +128,9 @@ async def gather(
     Raises:
         UsageError: An endpoint cannot be parsed.
     """
-    from oarlock.client.endpoints import Address
-    from oarlock.client.status_pages import fetch_page
     from oarlock.host.lookups import SECOND_SERVER_SECONDS, look_up
+    from oarlock.monitoring.status_pages import fetch_page
+    from oarlock.rpc.grpc.address import Address
     from oarlock.runtime.status import Status
 
     async def fetch(endpoint: str) -> Status | str:

@@ -4,7 +4,7 @@ import socket
 import threading
 from typing import Any
 
-from oarlock.client.status_pages import fetch_page
+from oarlock.monitoring.status_pages import fetch_page
 from tests.polling import PATIENCE
 
 
