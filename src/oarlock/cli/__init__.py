@@ -23,6 +23,7 @@ import click
 from oarlock.cli.failure import BROKEN_PIPE, code_of, explained, hint_on_timeout
 from oarlock.cli.streams import OutputError, replace_streams
 from oarlock.errors import DataDirError, OarlockError, UsageError
+from oarlock.host.extras import MissingExtra, require_etcd
 from oarlock.host.redaction import without_passwords
 from oarlock.host.standard_streams import fill_standard_streams
 
@@ -92,6 +93,13 @@ _BARE_FLAGS = frozenset(
 """Boolean options that may precede the command."""
 
 
+def _needs_etcd(name: str) -> bool:
+    """Return whether a command needs the extra `etcd` for all that it does."""
+    if name == "member":  # `member recover` and `member replace` also serve the library.
+        return False
+    return name == "sim" or _COMMANDS[name][0].startswith("oarlock.cli.etcd.")
+
+
 class _LazyGroup(click.Group):
     """The root command group, which imports each command on first use."""
 
@@ -101,6 +109,13 @@ class _LazyGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in _COMMANDS:
             return None
+        if _needs_etcd(cmd_name):
+            try:
+                require_etcd(f"`oarlock {cmd_name}`")
+            except MissingExtra:
+                if ctx.resilient_parsing:  # A shell is completing the line.
+                    return None
+                raise
         module = importlib.import_module(_COMMANDS[cmd_name][0])
         command: click.Command = getattr(module, f"{cmd_name.replace('-', '_')}_command")
         return command
@@ -170,6 +185,7 @@ def oarlock() -> None:
     \b
     Locks and queues, without a class: `oarlock replica serve`.
     A key-value server that speaks the etcd v3 API: `oarlock demo`.
+    That server and `oarlock sim` need the extra `etcd`.
 
     Run `oarlock COMMAND --help` for the options of a command.
     """
@@ -203,6 +219,8 @@ def run(arguments: list[str]) -> int:
         return 130
     except OarlockError as error:
         return _fail(explained(error), 2 if isinstance(error, UsageError | DataDirError) else 1)
+    except MissingExtra as error:
+        return _fail(str(error), 2)
     except UnicodeEncodeError:  # Protobuf's strings and standard output must be valid UTF-8.
         return _fail(
             "a name, password, address or value is not valid UTF-8: it has an undecodable byte or a lone "

@@ -13,6 +13,12 @@ retry) and `endpoints`. Each of the other modules covers one part of the API: `k
 `lock`, `election`, `cluster`, `auth`, `maintenance`.
 """
 
+# ruff: noqa: E402
+
+from oarlock.host.extras import ETCD_CLIENT, require_etcd
+
+require_etcd("the etcd client", ETCD_CLIENT)
+
 from oarlock.client import txn
 from oarlock.client.client import Client
 from oarlock.client.election import Election, Leadership

@@ -4,10 +4,12 @@ Reading order: `machine`, `application` (creates the application, and runs each 
 `engines` (connects its engine to the state machine), `listeners` and `migrations`.
 """
 
+from oarlock.host.extras import needs_extra
+
 try:
     import flask_sqlalchemy as _flask_sqlalchemy  # noqa: F401
 except ImportError as error:
-    raise ImportError('this needs Flask-SQLAlchemy: run pip install "oarlock[flask]"') from error
+    raise ImportError(needs_extra("oarlock.flask", "flask")) from error
 
 from oarlock.flask.machine import FlaskMachine
 

@@ -6,6 +6,7 @@ The standard library resolves only addresses, so this module needs dnspython, wh
 import re
 
 from oarlock.errors import NotAvailable, UsageError
+from oarlock.host.extras import needs_extra
 
 SECONDS = 5.0
 """Timeout for one lookup, across all name servers."""
@@ -38,7 +39,7 @@ def find_servers(service: str, domain: str) -> list[tuple[str, int]]:
             get_default_resolver,
         )
     except ImportError:
-        raise UsageError("discovery needs the package dnspython: `pip install dnspython`") from None
+        raise UsageError(needs_extra("discovery through DNS", "discovery")) from None
     name = f"_{service}._tcp.{domain}"
     try:
         answer = get_default_resolver().resolve(name, "SRV", lifetime=SECONDS, search=True)

@@ -5,6 +5,7 @@ from typing import Any, cast
 from weakref import WeakKeyDictionary, WeakSet
 
 from oarlock.errors import UsageError
+from oarlock.host.extras import needs_extra
 from oarlock.machine.encoding.table_models import related_row_finders
 from oarlock.machine.versions import declared_by
 from oarlock.sqlalchemy.dbapi import Connection
@@ -23,7 +24,7 @@ try:
     from oarlock.sqlalchemy.sessions import note_engine, note_statement, watch_sessions
     from oarlock.sqlalchemy.skipped_listeners import warn_of_skipped_listeners
 except ImportError as error:
-    raise ImportError('this needs SQLAlchemy 2: run pip install "oarlock[sqlalchemy]"') from error
+    raise ImportError(needs_extra("oarlock.sqlalchemy", "sqlalchemy")) from error
 
 URL = "sqlite+oarlock://"
 NO_DATABASE = (

@@ -15,6 +15,7 @@ errors have the same types as in `oarlock.client` and `oarlock`. `budgets` serve
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily
+from oarlock.host.extras import ETCD_CLIENT, first_missing
 
 if TYPE_CHECKING:
     from oarlock.sync.client import Client, Election
@@ -68,3 +69,7 @@ __all__ = [
     "Watch",
     "connect",
 ]
+
+if not TYPE_CHECKING and first_missing(ETCD_CLIENT):
+    # `import *` and `help` load every listed name, and have to work without the extra `etcd`.
+    __all__ = sorted(set(__all__) - {"Client", "Election", "Leadership", "Lease", "Lock", "Watch"})

@@ -11,6 +11,7 @@ from oarlock.cli.failure import INVALID_INPUT, Failure
 from oarlock.cli.flags import command
 from oarlock.cli.options import duration_option, endpoints_option, tls_options, together
 from oarlock.cli.runners import run_async
+from oarlock.host.extras import require_etcd
 
 if TYPE_CHECKING:
     from oarlock.cli.loadgen import Load, Report
@@ -60,6 +61,7 @@ def perf_command(load: str, duration: float, **options: Any) -> int:
            l   8,000
            xl  15,000
     """
+    require_etcd("`oarlock check perf`")
     rate = WRITES_PER_SECOND[load]
     report = _run(options, CLIENTS[load], 1024, rate=rate, seconds=duration)
     latency = report.latency
@@ -89,6 +91,7 @@ def datascale_command(load: str, **options: Any) -> int:
            l   1,000,000
            xl  3,000,000
     """
+    require_etcd("`oarlock check datascale`")
     before = _resident_bytes(options)
     report = _run(options, CLIENTS[load], 1024 - KEY_BYTES, total=KEYS[load], cleanup=False)
     used = _resident_bytes(options) - before

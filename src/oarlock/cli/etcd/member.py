@@ -2,7 +2,7 @@
 
 `list`, `add`, `promote`, `remove` and `update` work as in etcdctl. Three commands are specific to Oarlock:
 `change` makes several changes atomically, and `recover` and `replace` operate on a stopped member's data
-directory.
+directory. Those two also serve the library, so this module can be imported without the extra `etcd`.
 """
 
 from collections.abc import Iterator
@@ -16,12 +16,12 @@ from oarlock.cli import output
 from oarlock.cli.etcd.connection import ask, run_client
 from oarlock.cli.flags import MEMBER_ID, group
 from oarlock.cli.options import client_options, consistency_option, split_list
-from oarlock.rpc.etcd_pb import rpc_pb2
 
 if TYPE_CHECKING:
     from oarlock.client import Client, MemberListResponse
     from oarlock.node.force_new_cluster import RecoveredMember
     from oarlock.raft import Member
+    from oarlock.rpc.etcd_pb import rpc_pb2
 
 HEADING = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 
@@ -290,6 +290,8 @@ def change_command(
 
 def _message(response: MemberListResponse) -> rpc_pb2.MemberListResponse:
     """Convert the result of a `Client` method to the protobuf response, which `show` can print."""
+    from oarlock.rpc.etcd_pb import rpc_pb2
+
     members = [
         rpc_pb2.Member(
             ID=member.id,

@@ -12,6 +12,7 @@ import click
 from oarlock.cli.flags import PathOrUrl, command
 from oarlock.cli.quoting import quoted
 from oarlock.errors import StorageError
+from oarlock.host.extras import require_etcd
 
 if TYPE_CHECKING:
     from oarlock.node.force_new_cluster import RecoveredMember
@@ -91,6 +92,7 @@ def inspect_command(
     file = etcd if path.is_dir() else path
     if show_backup(file):
         return None
+    require_etcd(f"{file} is not an intact backup of a Replica. Reading a file of the etcd server")
     from oarlock.server.kv.bbolt import Database
 
     with file.open("rb") as opened:

@@ -13,6 +13,7 @@ from urllib.parse import quote, unquote
 
 from oarlock.errors import OarlockError, StorageError, UsageError
 from oarlock.host.concurrency.threads import has_greenlets
+from oarlock.host.extras import needs_extra
 from oarlock.host.files import list_directory, open_binary
 from oarlock.host.redaction import without_passwords
 from oarlock.library.backup import s3
@@ -70,7 +71,7 @@ def _driver_of(url: str) -> Any:
         return fsspec.get_filesystem_class(re.split("::|://", url)[0])
     except (ImportError, ValueError) as error:
         raise UsageError(
-            f"{shown(url)}: {error}. A URL needs the extra oarlock[backups], and fsspec's driver for it, "
+            f"{shown(url)}: {error}. {needs_extra('A URL', 'backups')}. Also install fsspec's driver for it, "
             "such as s3fs"
         ) from None
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import msgspec
 from msgspec.structs import replace
 
+from oarlock.host.extras import ETCD, first_missing
 from oarlock.machine import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.entries import EXECUTED_PREFIX, FRAGMENT_PREFIX, decode_executed
@@ -306,7 +307,9 @@ def describe(data: bytes) -> str:
         return _short(f"{call.name}({arguments}){session}")
     except msgspec.DecodeError, ValueError:
         pass
-    from google.protobuf.message import Message  # imported lazily: `storm` does not need protobuf
+    if first_missing(ETCD):  # Only `storm` runs without that extra, and it has no commands of the server.
+        return f"{len(data)} bytes"
+    from google.protobuf.message import Message
 
     from oarlock.rpc.etcd_pb.rpc_pb2 import PutRequest
     from oarlock.server.kv.commands import decode
