@@ -92,6 +92,8 @@ MAY_CALL_ID = frozenset({"machine/values/conversions.py"})
 """Modules that are pure, except that they recognize by `id()` the objects that a walk has visited."""
 NAME_DATETIME = ("machine/declare.py", "machine/timers.py")
 """Modules that are pure, and name the class of a timer's deadline."""
+FOR_SQLITE = ("sqlite/", "sqlalchemy/", "flask/", "library/past/repeated_calls.py", "library/shared/readers/")
+"""Only these and the simulator may load `sqlite3` when they are imported. Some Pythons lack that module."""
 NEVER = frozenset({"pickle", "marshal", "shelve", "dill", "cloudpickle"})
 """Modules that are forbidden everywhere, because they can run code from bytes."""
 
@@ -128,10 +130,19 @@ def _free_the_trees() -> Iterator[None]:
     nodes.cache_clear()
 
 
-def imports(path: Path) -> Iterator[tuple[int, str]]:
-    """Return the line and the absolute name of each imported module."""
+def run_on_import(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the nodes that are neither inside a function, nor only there for type checkers."""
+    for child in ast.iter_child_nodes(node):
+        is_for_types = isinstance(child, ast.If) and ast.unparse(child.test) == "TYPE_CHECKING"
+        if not (is_for_types or isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.expr)):
+            yield child
+            yield from run_on_import(child)
+
+
+def imports(path: Path, *, at_once: bool = False) -> Iterator[tuple[int, str]]:
+    """Return the line and the absolute name of each imported module, or only of those loaded with a file."""
     package = ["oarlock", *path.relative_to(SOURCE).parts[:-1]]
-    for node in nodes(path):
+    for node in run_on_import(parsed(path)) if at_once else nodes(path):
         if isinstance(node, ast.Import):
             yield from ((node.lineno, alias.name) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -227,6 +238,17 @@ def test_imports_inside_machine_point_down(path: Path) -> None:
             assert MACHINE_LAYERS.get(target, 0) <= MACHINE_LAYERS.get(own, 0), (
                 f"{label(path)}:{line} imports {name}"
             )
+
+
+@pytest.mark.slow
+@holds_for_each([path for path in modules() if not label(path).startswith((*FOR_SQLITE, "sim/"))])
+def test_only_the_modules_for_sqlite_load_it(path: Path) -> None:
+    """All others import them inside a function, once they know that they have a database."""
+    barred = [
+        f"oarlock.{each.removesuffix('.py').removesuffix('/').replace('/', '.')}." for each in FOR_SQLITE
+    ]
+    for line, name in imports(path, at_once=True):
+        assert not f"{name}.".startswith(("sqlite3.", *barred)), f"{label(path)}:{line} imports {name}"
 
 
 @pytest.mark.slow

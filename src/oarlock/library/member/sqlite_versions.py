@@ -14,6 +14,7 @@ If every member waits for another, no version is left that could do better. They
 import asyncio
 import logging
 from collections.abc import Sequence
+from typing import TYPE_CHECKING, cast
 
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.replay_check import engine_in, warn_of_other_sqlite
@@ -26,7 +27,9 @@ from oarlock.raft.types import NOBODY, Term
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.peer_messages import subscribe
 from oarlock.runtime.runtime import Runtime
-from oarlock.sqlite.backend import SqliteBackend
+
+if TYPE_CHECKING:
+    from oarlock.sqlite.statement_log import SqliteLog
 
 _log = logging.getLogger("oarlock.library")
 
@@ -54,8 +57,8 @@ class SqliteVersions:
         """The version of each term's leader, as far as this member has seen it."""
         self._stored_until, self._accepted_until = runtime.recovered_index, 0
         self._silent_term: Term = 0
-        if isinstance(self._backend, SqliteBackend):
-            self._statements = self._backend.statement_log
+        if self._backend.statement_log is not None:
+            self._statements = cast("SqliteLog", self._backend.statement_log)
             subscribe(runtime, CodeReport, self._receive)
             machine.before_batch = self._check_batch
             if runtime.raft.log.last_index > machine.applied_index:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from types import CodeType, FunctionType
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -20,9 +20,11 @@ from oarlock.errors import UsageError
 from oarlock.library.context.listeners import is_from, listeners_on, registry, unwrapped
 from oarlock.library.type_reference import module_of
 from oarlock.machine.analysis.contents import file_of, is_installed, package_of
-from oarlock.machine.direct_calls import original_function
-from oarlock.sqlite.machine import SqliteMachine, behind
-from oarlock.sqlite.store import Store
+from oarlock.machine.direct_calls import Transactional, original_function
+
+if TYPE_CHECKING:
+    from oarlock.sqlite.machine import SqliteMachine
+    from oarlock.sqlite.store import Store
 
 _log = logging.getLogger("oarlock.library")
 
@@ -54,10 +56,12 @@ class MemberListeners:
 
     def describe(self, version: int) -> Listeners | None:
         """Return None for a class without SQLAlchemy, because a worker's listeners are not meant for it."""
-        if "oarlock.sqlalchemy" in sys.modules and isinstance(self._machine, SqliteMachine):
+        if "oarlock.sqlalchemy" in sys.modules and isinstance(self._machine, Transactional):
+            from oarlock.sqlite.machine import behind  # A Python may lack `sqlite3`.
+
             # A command may be defining a model, or the database may have failed. The next report tries again.
             with suppress(Exception):
-                self._update(behind(self._machine.db)[0], version)
+                self._update(behind(cast("SqliteMachine", self._machine).db)[0], version)
         return self._listeners
 
     def _update(self, store: Store, version: int) -> None:
@@ -83,7 +87,7 @@ class ListenerCheck:
 
     @property
     def is_needed(self) -> bool:
-        return issubclass(self._class, SqliteMachine) and "sqlalchemy" in sys.modules
+        return issubclass(self._class, Transactional) and "sqlalchemy" in sys.modules
 
     def check(self, member: Listeners | None) -> None:
         """Raise `UsageError` if the member's commands would miss a listener on writes."""

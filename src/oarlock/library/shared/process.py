@@ -11,13 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 import msgspec
 
 from oarlock.errors import OarlockError, StorageError, UsageError
 from oarlock.host.concurrency.runner import fastest_runner
 from oarlock.host.contention import SHORT_SWITCH_INTERVAL, has_default_switch_interval
+from oarlock.host.forked_work import can_fork
 from oarlock.host.forks import keep_from_children
 from oarlock.host.standard_streams import fill_standard_streams
 from oarlock.library import type_reference
@@ -26,13 +27,15 @@ from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import frame
 from oarlock.library.shared.messages import Start, decode_start
-from oarlock.library.shared.readers.pool import ReaderPool
 from oarlock.library.shared.rendezvous import remove_socket
 from oarlock.library.shared.service import SharedService
 from oarlock.library.shared.waiting_room import WaitingRoom
 from oarlock.library.source_code import imported_files
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.wire.framing import FrameReader
+
+if TYPE_CHECKING:
+    from oarlock.library.shared.readers.pool import ReaderPool
 
 _log = logging.getLogger("oarlock.library")
 
@@ -70,7 +73,9 @@ def main() -> None:
         machine: MachineAdapter | UsageError
         machine = _build(start)
         logging.basicConfig()  # no effect if the program has configured logging
-        if readers_max and ReaderPool.suits(machine):
+        if readers_max and machine.backend.has_transactions and can_fork():
+            from oarlock.library.shared.readers.pool import ReaderPool  # A Python may lack `sqlite3`.
+
             readers = ReaderPool(machine, readers_max, {0, 1, 2, lock, listener})
     except UsageError as error:
         machine = error

@@ -10,7 +10,6 @@ from typing import cast
 
 from oarlock.errors import Busy, OarlockError
 from oarlock.host.cores import usable_cores
-from oarlock.host.forked_work import can_fork
 from oarlock.host.forker import Forker, obstacle_to_split
 from oarlock.host.memory import available_bytes, resident_bytes
 from oarlock.host.timeouts import wait_for
@@ -111,10 +110,6 @@ class ReaderPool:
             self._obstacle = f"it cannot fork: {error}"
         if self._forker is not None:  # This runs lazy imports, whose threads would have prevented the split.
             self._variables = ChangingVariables(machine.backend.machine)
-
-    @staticmethod
-    def suits(machine: MachineAdapter) -> bool:
-        return can_fork() and isinstance(machine.backend, SqliteBackend)
 
     def attach(self, reads: Reads) -> None:
         """Begin to serve a member that has started. Then keep `run` running."""
