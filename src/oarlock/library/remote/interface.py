@@ -13,7 +13,6 @@ import msgspec
 
 from oarlock import __version__
 from oarlock.errors import UsageError
-from oarlock.library.named.state.structures import Structures
 from oarlock.machine.built_in.extensions import LOCKS, Extensions
 from oarlock.machine.byte_commands import MachineCommands
 from oarlock.machine.commands import BoundCommand, CommandTable
@@ -32,9 +31,15 @@ _STRUCTURES_CHECKSUM = checksum(f"the named structures of Oarlock {__version__}"
 """The release determines their methods, so a client need not describe them all to recognize them."""
 
 
+def _is_structures(machine: object) -> bool:
+    """Recognize the class of a ready member by its name, so that other programs need not import it."""
+    cls = type(machine)
+    return (cls.__module__, cls.__qualname__) == ("oarlock.library.named.state.structures", "Structures")
+
+
 def interface_checksum(commands: CommandTable) -> int:
     """Return a member's counterpart of `Interface.checksum`."""
-    is_ready = type(commands.machines[""]) is Structures
+    is_ready = _is_structures(commands.machines[""])
     return _STRUCTURES_CHECKSUM if is_ready else checksum(commands.describe())
 
 
@@ -74,7 +79,7 @@ class Interface:
         self._table: CommandTable | None = None
         self._found: dict[str, BoundCommand] = {}
         self._methods: dict[str, tuple[Callable[..., Any], Any]] = {}
-        if type(served) is Structures:
+        if _is_structures(served):
             self.checksum = _STRUCTURES_CHECKSUM
         else:
             self.checksum = checksum(self.describe())
