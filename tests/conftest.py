@@ -38,7 +38,7 @@ if SEED is None:
     # tests that a worker has run before, and each worker would parse all those files.
     providers._get_local_constants = lambda: providers._local_constants
 
-pytest_plugins = ["tests.tiers", "tests.revealing_seeds", "tests.setups.plugin"]
+pytest_plugins = ["tests.tiers", "tests.revealing_seeds", "tests.setups.plugin", "tests.harness.plugin"]
 
 _TESTS = Path(__file__).parent
 
