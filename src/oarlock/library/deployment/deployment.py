@@ -69,7 +69,7 @@ class Deployment:
         self._frontend, self._repair = frontend, repair
         self._runtime = frontend.runtime
         self._loop = asyncio.get_running_loop()
-        self._roster = Roster(table, machine, rollout)
+        self._roster = Roster(table, machine, rollout, self._on_news)
         self.switch = Switch(self._roster, machine, frontend)
         self._readiness = Readiness(self._roster)
         self._service = PeerService(frontend, self._roster)
@@ -77,7 +77,7 @@ class Deployment:
         self._in_force, self._has_tested = Build(""), False
         self._refetched_for: tuple[str, int] | None = None
         """The build that was in force when this member last asked for a snapshot because it had no state."""
-        self._tracker.on_change = self._roster.on_news = self._on_news
+        self._tracker.on_change = self._on_news
         self._on_news()
         if self._tracker.own.name and self._runtime.configuration.ids == (self._runtime.node_id,):
             self._roster.update()

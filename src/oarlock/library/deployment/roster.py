@@ -44,6 +44,9 @@ class Announcement(msgspec.Struct, frozen=True, tag="build"):
 class Roster:
     """What one member knows about the builds of all running members, as of the latest `update`.
 
+    Args:
+        on_news: Called with the report of another member, if it has changed.
+
     Attributes:
         leaving: The members that this one is about to stop or to remove.
         reports: What the members have reported, on the `rules.wanted_basis`.
@@ -51,11 +54,12 @@ class Roster:
         was_ready: Whether the member has been healthy. It then stays so during a switch, while calls wait.
         is_stuck: Whether the latest attempt to write a snapshot for another build has failed.
         rehearsed_in: See `Report.rehearsed_in`.
-        on_news: Called with the report of another member, if it has changed.
     """
 
-    def __init__(self, table: PeerTable, machine: CheckedMachine, rollout: Rollout) -> None:
-        self._rollout = rollout
+    def __init__(
+        self, table: PeerTable, machine: CheckedMachine, rollout: Rollout, on_news: Callable[[Report], None]
+    ) -> None:
+        self._rollout, self._on_news = rollout, on_news
         self.is_stuck = self.was_ready = False
         self.rehearsed_in: Tenure | None = None
         self.runtime, self.tracker, self._machine = table.runtime, machine.tracker, machine
@@ -66,9 +70,7 @@ class Roster:
         self.reports: dict[NodeId, Report] = {}
         self.leaving: list[NodeId] = []
         self.servers: list[NodeId] = []
-        self.on_news: Callable[[Report], None] = lambda report: None
-        self._column = table.add_column(Announcement, self._receive)
-        self._column.is_news = _is_news
+        self._column = table.add_column(Announcement, self._receive, self._announcement_to, _is_news)
 
     @property
     def own(self) -> Report:
@@ -151,8 +153,11 @@ class Roster:
         self.announcements = {own_id: self._announcement(report)} | column.current
         self.tracker.any_lacks_snapshots = any(each.lacks_snapshots for each in reports.values())
         self.servers = rules.best_servers(reports)
-        column.describe = lambda peer: self.announcements[own_id]
         column.announce()
+
+    def _announcement_to(self, peer: NodeId) -> Announcement | None:
+        """Return what the latest `update` has announced. A member that never updates sends nothing."""
+        return self.announcements.get(self.runtime.node_id)
 
     def _compared(self, reports: dict[NodeId, Report]) -> dict[NodeId, Report]:
         """Return the reports with the checksums by which builds are told apart now, and time a split."""
@@ -234,7 +239,7 @@ class Roster:
         # `update` drops the report of a member to which this one cannot send, so that would always be news.
         is_news = _is_news(before, announcement) and self.runtime.is_connected(sender)
         if is_news or not self.reports:
-            self.on_news(announcement.report)
+            self._on_news(announcement.report)
 
 
 def _is_news(before: Announcement | None, now: Announcement) -> bool:

@@ -203,8 +203,6 @@ class Rerun:
         compared: How many of them had a recorded result.
         ran_on: The Python or the Oarlock that has run the entries that `confirm` could not verify, if it is
             another than this one; otherwise "".
-        repeat: Gets each command that only the leader has run, just before its statements are applied.
-            It returns whether it has compared the result.
     """
 
     def __init__(
@@ -222,7 +220,6 @@ class Rerun:
         self.position = base
         self.commands = self.compared = 0
         self.ran_on = ""
-        self.repeat: Callable[[Command], bool] | None = None
         checked.expect(ReplayCheck(checked.adapter, recorded, code))
 
     @property
@@ -235,16 +232,19 @@ class Rerun:
         until: int | None,
         wanted: Container[int] = (),
         on_outcome: Callable[[int, Any, bool], None] = lambda index, outcome, is_retry: None,
+        repeat: Callable[[Command], bool] | None = None,
     ) -> None:
         """Apply the entries up to an index, or all committed ones. Raises `IncompatibleCode`.
 
         Args:
             wanted: The indexes for which `on_outcome` gets the result or the exception, if that is certain.
                 It also learns whether the command is a retry in a session, which is not executed again.
+            repeat: Gets each command that only the leader has run, just before its statements are applied.
+                It returns whether it has compared the result.
         """
         batch: list[Entry] = []
         for entry in self._committed(until):
-            self._prepare(entry, batch)
+            self._prepare(entry, batch, repeat)
             if entry.index in wanted:
                 self._apply(batch)  # It may hold the first attempt.
                 is_retry = self._is_retry(entry)
@@ -257,15 +257,15 @@ class Rerun:
                     self._apply(batch)
         self._apply(batch)
 
-    def _prepare(self, entry: Entry, batch: list[Entry]) -> None:
+    def _prepare(self, entry: Entry, batch: list[Entry], repeat: Callable[[Command], bool] | None) -> None:
         """Do what a database needs before an entry. `batch` has the earlier ones that are still to apply."""
         adapter = self._checked.adapter
         if entry.kind is not COMMAND or adapter.executor is None:
             return
         command = command_of(entry)
-        if self.repeat is not None and executed_command_in(command.data):
+        if repeat is not None and executed_command_in(command.data):
             self._apply(batch)
-            self.compared += self.repeat(command) - self._has_result(entry.index)
+            self.compared += repeat(command) - self._has_result(entry.index)
         elif self._is_built_in and adapter.execution.replay_runs_code:  # compat-data: 0.7
             self._apply(batch)  # It may raise the feature level.
             call = call_in(command.data)

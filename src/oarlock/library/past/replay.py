@@ -149,8 +149,7 @@ def _run_with_calls(rerun: Rerun, checked: CheckedMachine, recorded: RecordedChe
             f"the command {name} at index {command.index} {problem}: {describe(command)}{failure}"
         )
 
-    rerun.repeat = repeat
-    rerun.run(None)
+    rerun.run(None, repeat=repeat)
     if repeater.unrepeatable:
         _log.warning(
             "these commands are not repeatable, so a change in them may go unnoticed: %s",

@@ -26,6 +26,7 @@ from oarlock.machine.versions import encode_switch
 from oarlock.raft.quorum import agreed
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.runtime import Runtime
+from oarlock.unbound import unbound
 
 _log = logging.getLogger("oarlock.library")
 
@@ -66,8 +67,8 @@ class Features:
         self._is_restored_database = restored is not None and machine.executor is not None
         """Whether the tables may be from a file of an earlier version, which no old member has served."""
         self._has_waited = False
-        self.have_agreed_since: Callable[[int], bool] = lambda index: False
-        """See `ReplicaCheck.have_agreed_since`."""
+        self.have_agreed_since: Callable[[int], bool] = unbound("Features.have_agreed_since")
+        """`ReplicaCheck.have_agreed_since`. `Safeguards` binds it, because it is built with this object."""
         self._compared_from = 0
         self._clock = asyncio.get_running_loop().time
 

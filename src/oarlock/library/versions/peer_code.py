@@ -23,6 +23,7 @@ from oarlock.runtime.divergence import agreed_value
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.peer_messages import send
 from oarlock.runtime.startup import Step
+from oarlock.unbound import unbound
 
 _ANNOUNCE_TICKS, _CONNECT_TICKS = 10, 2
 """How many ticks of the `PeerTable` a member gets to announce its class, and to connect."""
@@ -57,13 +58,12 @@ class PeerCode:
         senders: SenderChecks,
         on_majority: Callable[[int], None],
         on_other_code: Callable[[Code, str], None],
-        refuses_edits: Callable[[], bool] = lambda: False,
-        bystanders: Callable[[], Collection[NodeId]] = tuple,
+        refuses_edits: Callable[[], bool],
+        bystanders: Callable[[], Collection[NodeId]],
     ) -> None:
         self._runtime = runtime = table.runtime
         self._machine, self._code = machine, code
-        self._column = table.add_column(CodeReport, self._receive)
-        self._column.describe = self._describe
+        self._column = table.add_column(CodeReport, self._receive, self._describe)
         self._reports = self._column.latest
         self._schemas: dict[NodeId, ClassSchema] = {}
         self._differing: set[str] = set()
@@ -73,8 +73,9 @@ class PeerCode:
         self._refuses_edits, self._bystanders = refuses_edits, bystanders
         self._is_refusing = False
         self._renumbered: set[NodeId] = set()
-        self.on_same_numbering: Callable[[NodeId], None] = lambda member: None
-        self.on_edit: Callable[[], None] = lambda: None
+        # `ReplicaCheck` and `Frontend` bind these two, because they are built with this object.
+        self.on_same_numbering: Callable[[NodeId], None] = unbound("PeerCode.on_same_numbering")
+        self.on_edit: Callable[[], None] = unbound("PeerCode.on_edit")
         self._first_sources: dict[NodeId, int] = {}
         """The `Code.sources` that this member has found on the others at its start."""
         self.unsure: dict[str, list[NodeId]] = {}

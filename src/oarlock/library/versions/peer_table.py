@@ -24,20 +24,22 @@ VALID_SECONDS = 5.0
 class Column[R: msgspec.Struct]:
     """The reports of one kind.
 
+    Args:
+        describe: Returns this member's report to a peer, or None if it has nothing to report yet.
+        is_news: Returns whether a report has to be sent at once, given the previous one and itself.
+
     Attributes:
         latest: What each peer has last reported, however long ago.
         current: The reports of the peers that are connected, and were heard recently.
-        describe: Returns this member's report to a peer. Nothing is sent until it is set.
-        is_news: Returns whether a report has to be sent at once, given the previous one and itself.
     """
 
-    def __init__(self, runtime: Runtime) -> None:
-        self._runtime = runtime
+    def __init__(
+        self, runtime: Runtime, describe: Callable[[NodeId], R | None], is_news: Callable[[R, R], bool]
+    ) -> None:
+        self._runtime, self._describe, self._is_news = runtime, describe, is_news
         self._clock = asyncio.get_running_loop().time
         self.latest: dict[NodeId, R] = {}
         self.current: dict[NodeId, R] = {}
-        self.describe: Callable[[NodeId], R] | None = None
-        self.is_news: Callable[[R, R], bool] = operator.ne
         self._expires_at: dict[NodeId, float] = {}
         self._sent: dict[NodeId, tuple[R, float]] = {}
 
@@ -66,13 +68,13 @@ class Column[R: msgspec.Struct]:
 
     def announce(self) -> None:
         """Send the reports that have changed or are due. A silent peer gets one with every tick."""
-        if self.describe is None:
-            return
         now = self._clock()
         for peer in self._runtime.others:
-            report, (before, sent_at) = self.describe(peer), self._sent.get(peer, (None, 0.0))
+            if (report := self._describe(peer)) is None:
+                continue
+            before, sent_at = self._sent.get(peer, (None, 0.0))
             is_due = now >= sent_at + (REPEAT_SECONDS if peer in self.current else TICK_SECONDS)
-            if before is None or is_due or self.is_news(before, report):
+            if before is None or is_due or self._is_news(before, report):
                 self._sent[peer] = report, now
                 send(self._runtime, report, [peer])
 
@@ -89,10 +91,16 @@ class PeerTable:
         self.on_tick: list[Callable[[], None]] = []
         self._columns: list[Column[Any]] = []
 
-    def add_column[R: msgspec.Struct](self, kind: type[R], receive: Callable[[NodeId, R], None]) -> Column[R]:
+    def add_column[R: msgspec.Struct](
+        self,
+        kind: type[R],
+        receive: Callable[[NodeId, R], None],
+        describe: Callable[[NodeId], R | None],
+        is_news: Callable[[R, R], bool] = operator.ne,
+    ) -> Column[R]:
         """Return a new column. `receive` gets each report of a member, and usually calls `Column.store`."""
         subscribe(self.runtime, kind, receive)
-        self._columns.append(column := Column[R](self.runtime))
+        self._columns.append(column := Column(self.runtime, describe, is_news))
         return column
 
     async def run(self) -> None:

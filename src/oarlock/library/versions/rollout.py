@@ -96,7 +96,8 @@ class Rollout:
         self._has_build = has_build
         self._has_worker = has_worker
         self._clock = asyncio.get_running_loop().time
-        self._reports = table.add_column(VersionReport, self._on_announcement)
+        self._reports = table.add_column(VersionReport, self._on_announcement, self._report_to)
+        self._is_announcing = False
         self._lag = ApplyLag(runtime.raft)
         self._logged: tuple[Term, bytes] = (0, b"")
         """The term and the command of the last switch that this member proposed."""
@@ -106,7 +107,7 @@ class Rollout:
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""
         runtime = self._runtime
-        self._reports.describe = self._report_to
+        self._is_announcing = True
         self._reports.announce()
         while True:
             self._note_executors()
@@ -280,7 +281,9 @@ class Rollout:
             report, can_execute=sequencer.can_execute, failed_upgrade=failure, is_migrating=is_migrating
         )
 
-    def _report_to(self, peer: NodeId) -> VersionReport:
+    def _report_to(self, peer: NodeId) -> VersionReport | None:
+        if not self._is_announcing:
+            return None
         runtime = self._runtime
         if runtime.stands_by and self._has_worker():
             return self._own()  # It has no backlog to apply, and `can_execute` says whether it could lead.
