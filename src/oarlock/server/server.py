@@ -291,9 +291,10 @@ class Server(Application):
             token_seconds=settings.auth_token_ttl,
             password_cost=settings.bcrypt_cost,
         )
-        corruption_check = api.CorruptionCheck(store, replica, limits.corrupt_check_seconds, limits.timeout)
         check = self._store_manager.watch(store, replica, limits.timeout)
-        corruption_check.repair = check.handler.differs
+        corruption_check = api.CorruptionCheck(
+            store, replica, limits.corrupt_check_seconds, limits.timeout, check.handler.differs
+        )
         disk = cast(DiskStorage, cast(MemberInstance, self.node.instance).storage)
         background = api.register_services(
             server, store, replica, limits, auth, disk, hub, corruption_check, check
@@ -393,4 +394,4 @@ def snapshot_policy(entries: int) -> SnapshotPolicy:
 def _lost_pages(data_dir: DataDir, store: Store, error: OSError) -> None:
     """Schedule a rebuild of the store after a writeback error: the kernel may drop the dirty pages."""
     data_dir.doubt_store(f"{type(error).__name__}: {error}")
-    store.on_damage(error)
+    store.report_damage(error)

@@ -42,7 +42,7 @@ EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
 )
 def test_a_read_reports_the_damage(damaged: Store, read: Callable[[Store], object]) -> None:
     found: list[Exception] = []
-    damaged.on_damage = found.append
+    damaged.on_damage.append(found.append)
     with pytest.raises(StoreDamaged):
         read(damaged)
     assert [type(error) for error in found] == [StoreDamaged]

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from math import inf
 
 from oarlock.rpc.grpc.status import StatusCode
+from oarlock.unbound import unbound
 
 SAMPLE_SECONDS = 0.05
 """The sampling period, which yields 6,000 samples in a typical five-minute alerting window."""
@@ -37,7 +38,7 @@ class CallCounter:
         in_flight: number of in-flight calls, as of the last `Server.count`.
         elsewhere: number of in-flight calls that arrived through the JSON gateway.
         received, sent: number of messages on streams.
-        observe: called with the duration of each timed call, in seconds.
+        observe: called with the duration of each timed call, in seconds. No call is timed before `sample`.
         to_skip: number of calls to skip before the next sample. The server decrements `to_skip` on each call.
     """
 
@@ -47,7 +48,7 @@ class CallCounter:
         self.in_flight = 0
         self.elsewhere = 0
         self.received = self.sent = 0
-        self.observe: Callable[[float], None] = lambda seconds: None
+        self.observe: Callable[[float], None] = unbound("CallCounter.observe")
         self.to_skip = inf
         self._new_period = False
         self._before = 0
@@ -67,6 +68,11 @@ class CallCounter:
         """Number of completed calls by status code. OK is always included."""
         succeeded = self.started - self.in_flight - self.failed.total()
         return {StatusCode.OK: succeeded, **self.failed}
+
+    def sample(self, observe: Callable[[float], None]) -> None:
+        """Begin to time some of the calls."""
+        self.observe = observe
+        self.begin_period()
 
     def begin_period(self) -> None:
         """Start a new latency sampling period when the next call arrives."""

@@ -99,12 +99,14 @@ class Channel:
             return
         await self._drop()
         self._loop = loop = asyncio.get_running_loop()
-        connection = ClientConnection(self._limits)
         settled: asyncio.Future[str | None] = loop.create_future()
+        connection = ClientConnection(
+            self._limits,
+            on_capacity=self._start_waiting,
+            on_first_settings=functools.partial(_settle, settled, None),
+            going_away=self._going_away,
+        )
         protocol = ClientProtocol(connection, loop, lambda reason: self._lost(connection, reason, settled))
-        connection.on_first_settings = functools.partial(_settle, settled, None)
-        connection.on_capacity = self._start_waiting
-        connection.going_away = self._going_away
         self._gone = asyncio.Event()
         self._goaway_reason = ""
         deadline = loop.time() + timeout

@@ -49,8 +49,6 @@ class Server(CallContext):
 
     Attributes:
         http: the handler for plain requests over HTTP/1.1 and HTTP/2, which may be replaced at any time.
-        admit: called before a large JSON body is decoded, with the call and a function that decodes the body.
-            `admit` either calls the decoding function or fails the call.
         unavailable: if not empty, all gRPC calls fail with UNAVAILABLE and this message.
         no_grpc: the same with FAILED_PRECONDITION, for a server that only ever answers plain HTTP.
         call_counters: per-method call counters. Read the counters through `count`, which brings them up to
@@ -60,7 +58,7 @@ class Server(CallContext):
     def __init__(self, *, limits: Limits | None = None, max_message_bytes: int = DEFAULT_MAX_MESSAGE) -> None:
         super().__init__(max_message_bytes)
         self.call_counters: dict[str, CallCounter] = {}
-        self.admit: Callable[[Call, Callable[[], None]], None] = lambda call, proceed: proceed()
+        self._admit: Callable[[Call, Callable[[], None]], None] | None = None
         self._versions: set[str] = set()
         self._conditional_wrapper: tuple[bytes, bytes, Callable[..., Any], Callable[..., Any]] | None = None
         self._methods: dict[str, tuple[type[GrpcCall], AnyHandler]] = {}
@@ -104,10 +102,24 @@ class Server(CallContext):
         self,
         unary: Callable[[str, UnaryHandler], UnaryHandler],
         stream: Callable[[str, StreamHandler], StreamHandler],
+        admit: Callable[[Call, Callable[[], None]], None],
     ) -> None:
-        """Wrap the handler of every method added so far with `unary` or `stream`."""
+        """Wrap the handler of every method added so far with `unary` or `stream`.
+
+        Args:
+            admit: does the wrappers' work ahead of them, for a large JSON body. It gets the call and a
+                function that decodes the body, and either calls that function or fails the call.
+        """
+        self._admit = admit
         for method, (kind, handler) in self._methods.items():
             self._methods[method] = kind, (unary if kind is UnaryCall else stream)(method, handler)
+
+    def admit(self, call: Call, decode: Callable[[], None]) -> None:
+        """Have a large JSON body decoded, unless the wrappers would refuse its call."""
+        if self._admit is None:
+            decode()
+        else:
+            self._admit(call, decode)
 
     def wrap_handlers_with_metadata(
         self,
@@ -159,8 +171,7 @@ class Server(CallContext):
         `observer` is called with the method name and the duration in seconds."""
         for method, (kind, _) in self._methods.items():
             if kind is UnaryCall:
-                self.call_counters[method].observe = partial(observer, method)
-                self.call_counters[method].begin_period()
+                self.call_counters[method].sample(partial(observer, method))
 
     async def listen(
         self, host: str, port: int, *, ssl: tls.SSLContext | None = None, identify: bool = False

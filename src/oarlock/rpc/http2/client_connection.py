@@ -15,21 +15,30 @@ from oarlock.rpc.http2.stream import Stream
 class ClientConnection(Connection):
     """The client side of an HTTP/2 connection, without I/O.
 
-    Attributes:
-        encoder: the HPACK encoder for requests. Blocks must be sent in the order they were encoded.
-        open_limit: maximum number of concurrent streams; 0 once no new streams can be opened.
+    Args:
         on_capacity: called when another stream can be opened: after the server raises its limit and, while
             `notify_closed` is set, after a stream closes.
         on_first_settings: called once, when the server's first SETTINGS frame arrives.
         going_away: called with the server's reason when GOAWAY arrives.
+
+    Attributes:
+        encoder: the HPACK encoder for requests. Blocks must be sent in the order they were encoded.
+        open_limit: maximum number of concurrent streams; 0 once no new streams can be opened.
     """
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(
+        self,
+        limits: Limits,
+        *,
+        on_capacity: Callable[[], None] = noop,
+        on_first_settings: Callable[[], None] = noop,
+        going_away: Callable[[str], None] = lambda reason: None,
+    ) -> None:
         super().__init__(limits)
         self.encoder = Encoder()
-        self.on_capacity: Callable[[], None] = noop
-        self.on_first_settings: Callable[[], None] = noop
-        self.going_away: Callable[[str], None] = lambda reason: None
+        self._on_capacity = on_capacity
+        self._on_first_settings = on_first_settings
+        self._going_away = going_away
         self.settled = False
         """Whether the server's first SETTINGS have been processed."""
         self._next_id = 1
@@ -115,14 +124,14 @@ class ClientConnection(Connection):
             self.open_limit = frames.MAX_STREAM_ID  # unlimited, unless this frame sets a limit
         super()._on_settings(flags, stream_id, payload)
         if first:
-            self.on_first_settings()
+            self._on_first_settings()
 
     def stream_closed(self) -> None:
         if self.draining:
             if not self.streams:
                 self.closed = True  # fully drained
         elif len(self.streams) < self.open_limit:
-            self.on_capacity()
+            self._on_capacity()
 
     def connection_lost(self, reason: str) -> None:
         self.open_limit = 0
@@ -135,5 +144,5 @@ class ClientConnection(Connection):
         for stream in [s for s in self.streams.values() if s.id > last_stream]:
             self._forget(stream)
             stream.on_closed(ErrorCode.REFUSED_STREAM, reason, processed=False)
-        self.going_away(reason)
+        self._going_away(reason)
         self.stream_closed()

@@ -99,8 +99,7 @@ def register_services(
     LockService(queues, parts.headers).register(server)
     MaintenanceService(parts).register(server)
     WatchService(hub, parts.headers, limits, authorizer).register(server)
-    server.wrap_handlers(authorizer.unary, authorizer.stream)
-    server.admit = authorizer.admit
+    server.wrap_handlers(authorizer.unary, authorizer.stream, authorizer.admit)
     RequireLeaderInterceptor(replica, limits.leaderless).register(server)
     HealthService().register(server)  # registered after the interceptors: probes are anonymous
 

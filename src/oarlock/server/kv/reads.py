@@ -47,14 +47,14 @@ PIECE_PAIRS = 1_000
 def _reports_damage[**P, Result](
     read: Callable[Concatenate[StoreReader, P], Result],
 ) -> Callable[..., Result]:
-    """Decorate a read method to call `on_damage` when it detects corruption."""
+    """Decorate a read method to call `report_damage` when it detects corruption."""
 
     @wraps(read)
     def reading(self: StoreReader, *args: P.args, **kwargs: P.kwargs) -> Result:
         try:
             return read(self, *args, **kwargs)
         except DAMAGE as error:
-            self.on_damage(error)
+            self.report_damage(error)
             raise
 
     return reading
@@ -70,12 +70,16 @@ class StoreReader(MappedFile):
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
-        self.on_damage: Callable[[Exception], None] = lambda error: None
+        self.on_damage: list[Callable[[Exception], None]] = []
         """Called, in any thread, with an error that indicates corruption."""
         self.removal_error = ""
         """The corruption error that blocks the removal of compacted history, if any."""
         self._kept: list[int] = []
         """The `compact_revision` at the start of each running read that still needs its history."""
+
+    def report_damage(self, error: Exception) -> None:
+        for callback in self.on_damage:
+            callback(error)
 
     @_reports_damage
     def range(self, request: rpc_pb2.RangeRequest, at_most: int = 0, bytes_max: int = 0) -> RangeResult:
@@ -96,7 +100,7 @@ class StoreReader(MappedFile):
             entry = view.current(key)
             return None if entry is None else view.record(entry)
         except DAMAGE as error:
-            self.on_damage(error)
+            self.report_damage(error)
             raise
 
     def count_txn_get(self) -> None:
@@ -305,7 +309,7 @@ class StoreReader(MappedFile):
                 _, revision, compacted = state.load(txn, self._tables.meta)
                 yield Index(txn, self._tables, self._counts), revision, compacted
             except DAMAGE as error:
-                self.on_damage(error)
+                self.report_damage(error)
                 raise
 
     @contextmanager

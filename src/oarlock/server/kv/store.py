@@ -80,11 +80,11 @@ class Store(StoreReader):
         self._map_bytes = map_bytes
         self.observer: Observer | None = None
         """Notified of every change, if set."""
-        self.on_compacted: Callable[[], None] = lambda: None
+        self.on_compacted: list[Callable[[], None]] = []
         """Called when `removal_due` becomes true, meaning that there is compacted history to remove."""
-        self.on_compare: Callable[[HashReport, int], None] = lambda report, time: None
+        self.on_compare: list[Callable[[HashReport, int], None]] = []
         """Called with a member's hash report and its cluster time."""
-        self.on_disk: Callable[[int, bool], None] = lambda member, full: None
+        self.on_disk: list[Callable[[int, bool], None]] = []
         """Called when a member has reported whether its disk is full."""
         self.applied_bytes = 0
         """The total size of the commands applied since the store was opened."""
@@ -198,11 +198,14 @@ class Store(StoreReader):
         if writer.compacted != self.compact_revision:
             self.compact_revision = writer.compacted
             self.removal_due = True
-            self.on_compacted()
+            for on_compacted in self.on_compacted:
+                on_compacted()
         for report, time in writer.hash_reports:
-            self.on_compare(report, time)
+            for on_compare in self.on_compare:
+                on_compare(report, time)
         for member, full in writer.disks:
-            self.on_disk(member, full)
+            for on_disk in self.on_disk:
+                on_disk(member, full)
         if self.observer is not None and changed:
             if writer.changes:
                 self.observer.changed(writer.changes)
@@ -224,7 +227,7 @@ class Store(StoreReader):
                 self.removal_due = self._transact(lambda: self._remove(at_most))
             except StoreDamaged as error:
                 self.removal_error = str(error)
-                self.on_damage(error)
+                self.report_damage(error)
                 raise
         return self.removal_due
 
@@ -272,7 +275,7 @@ class Store(StoreReader):
         except BaseException as error:
             self._end_rewrite()
             if isinstance(error, DAMAGE):
-                self.on_damage(error)
+                self.report_damage(error)
             if isinstance(error, lmdb.Error | OSError):
                 raise StorageError(f"{self.path}: cannot copy the key-value store: {error}") from error
             raise
@@ -280,7 +283,7 @@ class Store(StoreReader):
         try:
             self._switch_to(rewrite.prepared)
         except StorageError as error:
-            self.on_damage(error)  # the path may no longer refer to the open file
+            self.report_damage(error)  # the path may no longer refer to the open file
             raise
         finally:
             rewrite.close()

@@ -111,8 +111,7 @@ async def some_rounds(members: Group) -> None:
 async def test_members_that_agree_report_nothing(tmp_path: Path) -> None:
     async with group(tmp_path, 3) as members:
         spoken = list[HashReport]()
-        heard = members.stores[2].on_compare
-        members.stores[2].on_compare = lambda said, time: (spoken.append(said), heard(said, time))  # type: ignore[func-returns-value]
+        members.stores[2].on_compare.append(lambda said, time: spoken.append(said))
         await some_rounds(members)
         assert {said.member for said in spoken} == {LEADER}
         assert not members.alarms

@@ -38,7 +38,7 @@ async def test_a_flipped_bit_does_not_cost_all_later_records(tmp_path: Path) -> 
     file.write_bytes(file.read_bytes().replace(key + b"\n\x03007", b"\x01" + key[1:] + b"\n\x03007"))
     kv = Feeder(Store.open(tmp_path))
     reported: list[Exception] = []
-    kv.store.on_damage = reported.append
+    kv.store.on_damage.append(reported.append)
     try:
         with pytest.raises(StorageError, match="out of order"):
             await kv.store.rewrite()

@@ -71,18 +71,25 @@ class CorruptionCheck:
     Args:
         interval: seconds between checks.
         timeout: seconds that a check waits for the other members.
+        repair: called with the reason when `corrupt` becomes true. With None, the CORRUPT alarm is raised
+            instead.
 
     Attributes:
         corrupt: whether this member's data differs from the majority's.
         on_corrupt: callbacks for when `corrupt` becomes true.
-        repair: called with the reason when `corrupt` becomes true. If `repair` is not set, the CORRUPT alarm
-            is raised instead.
     """
 
-    def __init__(self, store: Store, replica: ReplicaInterface, interval: float, timeout: float) -> None:
+    def __init__(
+        self,
+        store: Store,
+        replica: ReplicaInterface,
+        interval: float,
+        timeout: float,
+        repair: Callable[[str], None] | None = None,
+    ) -> None:
         self.corrupt = False
         self.on_corrupt: list[Callable[[], None]] = []
-        self.repair: Callable[[str], None] | None = None
+        self._repair = repair
         self._store = store
         self._replica = replica
         self._interval = interval
@@ -91,7 +98,7 @@ class CorruptionCheck:
         self._waiting: asyncio.Queue[_CheckRound] = asyncio.Queue()
         self._report_arrived = asyncio.Event()
         self._serves = True
-        store.on_compare = self._report_applied
+        store.on_compare.append(self._report_applied)
 
     def _report_applied(self, report: HashReport, time: int) -> None:
         """Handle a committed hash report.
@@ -177,10 +184,10 @@ class CorruptionCheck:
             _log.error("%s %s. This member has stopped serving key-value requests", DIFFERS, where)
             for listener in self.on_corrupt:
                 listener()
-            if self.repair is None:
+            if self._repair is None:
                 await self._raise_alarm(own)
             else:
-                self.repair(where)
+                self._repair(where)
         elif found.waited or all(voter in found.hashes for voter in self._replica.configuration.voters):
             held = ", ".join(f"{member:x}: {each}" for member, each in sorted(found.hashes.items()))
             _log.error(

@@ -77,7 +77,7 @@ class Quota:
         self._full_disks: dict[int, float] = {}
         """Maps each member that has reported a full disk to the time at which its report expires."""
         self._notified_at = self._transferred_at = -math.inf
-        store.on_disk = self._disk_report_applied
+        store.on_disk.append(self._disk_report_applied)
 
     def admits_write(self, size: int) -> bool:
         """Whether there is space for a request that adds data. Called before every put.

@@ -35,7 +35,7 @@ class SpaceReclaimer:
         self._may_be_fragmented = True
         """Whether any history may have been removed since the last defragmentation."""
         self._shrinking = asyncio.Lock()
-        store.on_compacted = self._wanted.set
+        store.on_compacted.append(self._wanted.set)
 
     async def removed(self) -> None:
         """Wait until all history compacted so far has been removed."""

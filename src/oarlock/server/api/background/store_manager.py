@@ -64,7 +64,7 @@ class StoreManager:
         def damaged(error: Exception) -> None:
             loop.call_soon_threadsafe(handler.damaged, error)
 
-        store.on_damage = damaged
+        store.on_damage.append(damaged)
         return StoreCheck(store, runtime, runtime, handler)
 
     async def diagnose(self, error: BaseException) -> BaseException:
