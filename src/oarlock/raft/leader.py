@@ -235,7 +235,7 @@ def _handle_forwarded_commands(raft: Raft, message: Propose) -> None:
         transfer.hold(raft, message)
         return
     try:
-        if raft.holds_back is not None and raft.holds_back(message.commands, message.sender):
+        if raft.interceptor is not None and raft.interceptor(message.commands, message.sender):
             return
         propose(raft, message.commands)
     except Busy:

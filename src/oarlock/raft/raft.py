@@ -174,12 +174,8 @@ class Raft:
         self.apply_lag: dict[NodeId, int] = {}
         """The followers that are known to have a backlog to apply, with its number of entries. The driver
         may set this. They are the last choice for a transfer, and their priorities do not count."""
-        self.holds_back: Callable[[Sequence[bytes], NodeId], bool] | None = None
-        """Gets the commands that a leader is about to append, and their sender. If it returns True, the
-        driver has taken them, and calls `append_held` in this term or never. It may raise `Busy`.
-
-        This has nothing to do with the method `hold_back`, which suspends elections.
-        """
+        self.interceptor: Callable[[Sequence[bytes], NodeId], bool] | None = None
+        """See `intercept_commands`. Without one, a leader appends each command as it is."""
         self.answered_round = 0
         """The current leader's latest heartbeat round that this member has acknowledged."""
         self.forwarded_reads: dict[int, float] = {}
@@ -334,15 +330,12 @@ class Raft:
         else:
             candidate.tick_election(self)
 
-    def hold_back(self) -> None:
-        """Suspend the election timer, so that this member does not campaign until `begin` is called.
-
-        This has nothing to do with the attribute `holds_back`, which intercepts commands.
-        """
+    def suspend_elections(self) -> None:
+        """Suspend the election timer, so that this member does not campaign until `begin` is called."""
         self.timer.deadline = math.inf
 
     def begin(self, now: float) -> None:
-        """Start the election timer, which `hold_back` has suspended."""
+        """Start the election timer, which `suspend_elections` has suspended."""
         if self.timer.deadline == math.inf:
             self.now = now
             self.clock.resume(now)
@@ -389,7 +382,7 @@ class Raft:
         Returns:
             The log index of the first command. The other commands have consecutive indexes. The commands are
             committed once they appear in `Ready.committed` with the current term. If a Ready returns an entry
-            of another term at a command's index, the command is lost. It is 0 if `holds_back` has taken them.
+            of another term at a command's index, the command is lost. It is 0 if `interceptor` took them.
 
         Raises:
             NotLeader: this member is not the leader, or is transferring leadership. Nothing was appended.
@@ -400,12 +393,20 @@ class Raft:
             raise NotLeader(self.leader_id)
         if self.leading.transfer is not None:
             raise NotLeader  # the driver keeps the commands until a new leader exists, or the transfer fails
-        if self.holds_back is not None and self.holds_back(commands, self.id):
+        if self.interceptor is not None and self.interceptor(commands, self.id):
             return 0
         return leader.propose(self, commands)
 
+    def intercept_commands(self, interceptor: Callable[[Sequence[bytes], NodeId], bool]) -> None:
+        """Offer the driver the commands that this member is about to append as the leader, and their sender.
+
+        If `interceptor` returns True, the driver has taken them, and calls `append_held` in this term or
+        never. It may raise `Busy`.
+        """
+        self.interceptor = interceptor
+
     def append_held(self, commands: Sequence[bytes], now: float) -> None:
-        """On a leader without a transfer, append commands for those that `holds_back` has taken."""
+        """On a leader without a transfer, append commands for those that `interceptor` has taken."""
         self.now = now
         leading_of(self).uncommitted_bytes += sum(map(len, commands))
         leader.append_commands(self, commands)

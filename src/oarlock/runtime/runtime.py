@@ -270,7 +270,7 @@ class Runtime(metaclass=Slotted):
         if vetting is None:
             self._participate()
             return
-        raft.hold_back()
+        raft.suspend_elections()
         self._register(vetting.heard, lambda peer: None)
         await vetting.begin(
             lambda: raft.configuration,

@@ -95,7 +95,8 @@ class Sequencer:
         self._batch: list[bytes] = []
         """What has been run, but not logged yet. It replaces the first of the held commands."""
         self._fragments: Iterator[bytes] = iter(())
-        self.executor.clock, raft.holds_back = host.clock, self._hold
+        raft.intercept_commands(self._hold)
+        self.executor.clock = host.clock
         self.executor.on_failed_upgrade = _report_upgrade
 
     @property
