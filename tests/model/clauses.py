@@ -204,11 +204,11 @@ NEEDED = {
         "copy of a sole founder",
         ONE_CLUSTER,
     ),
-    Clause("a sole member with writes only pauses", Vetting.answer, "self.has_writes()", "False"): (
+    Clause("a sole member with writes only pauses", Vetting.answer, "self._member.has_writes()", "False"): (
         "leftovers beside a sole member",
         PASSES,
     ),
-    Clause("a sole member without writes rejoins", Vetting.answer, " and self.has_writes()", ""): (
+    Clause("a sole member without writes rejoins", Vetting.answer, " and self._member.has_writes()", ""): (
         "leftovers beside a sole member",
         HEALS,
     ),
@@ -291,7 +291,7 @@ NEEDED = {
     Clause(
         "a second process is rejected",
         Handshaker._rejection,
-        "self.process_of(hello.sender) not in (0, hello.process)",
+        "self._process_of(hello.sender) not in (0, hello.process)",
         "False",
     ): ("running copy", CONNECTED),
     Clause(

@@ -237,6 +237,10 @@ class _Tracker(HistoryTracker):
         pass
 
 
+async def _find_nobody(is_rejected: bool) -> None:
+    """The members of the model know their peers' addresses."""
+
+
 class _Vetting(Vetting):
     waits = False
 
@@ -264,10 +268,10 @@ class Process:
             own,
             disk.config.removed.__contains__,
             lambda urls: not others.isdisjoint(urls),
+            lambda peer: context.twin,
         )
         self.handshaker.process = 2
         self._dropped: list[int] = []
-        self.handshaker.process_of = lambda peer: context.twin
         dialed = {context.has_dialed: PeerStatus(True, "", "", 0, 0)} if context.has_dialed else {}
         if context.silent:
             dialed[context.silent] = PeerStatus(False, *urls_at(place_of(context.silent)), "", 0, 0)
@@ -297,19 +301,24 @@ class Process:
                 record.bind(founder, incarnation)
         if not disk.unconfirmed:
             record.begin()
-        self._tracker = tracker = _Tracker(own, history)
+        self._tracker = tracker = _Tracker(own, history, transport.disconnect)
+        vetted = SimpleNamespace(
+            find_peers=_find_nobody,
+            hold=lambda reason: True,
+            on_admitted=_ignore,
+            has_writes=lambda: context.pauses and not member.unused,
+            pause=lambda reason, seconds: setattr(self, "_member", member.but(paused=True)),
+        )
         self.vetting = vetting = _Vetting(
             record,
             transport,
             tracker,
+            vetted,
             patience=0,
             skip=context.skips_check,
             peer_urls=urls_at(member.place),
             bootstraps=context.young,
         )
-        vetting._hold = lambda reason: True
-        vetting.has_writes = lambda: context.pauses and not member.unused
-        vetting.pause = lambda reason, seconds: setattr(self, "_member", member.but(paused=True))
         self._lost: list[SuspectDataError] = []
         with suppress(StopIteration):
             vetting.begin(

@@ -234,7 +234,9 @@ class Members:
         try:
             if disk.wal.history:
                 directory.check_volumes(disk.history.id, disk.wal.history)
-            HistoryTracker(disk.member, self.history(disk.history, disk.applied)).attach(core)
+            HistoryTracker(disk.member, self.history(disk.history, disk.applied), lambda peer: None).attach(
+                core
+            )
         except DataLost as error:
             return error.suspicion.cause if isinstance(error, SuspectDataError) else LossCause.UNREADABLE
         return None

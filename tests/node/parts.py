@@ -34,6 +34,22 @@ class Plain(Application):
         return Abilities.of_plain(machine)
 
 
+class Unconcerned:
+    """The member of a `Vetting` that is tested alone. It has no clients, and never delays its start."""
+
+    async def find_peers(self, is_rejected):
+        pass
+
+    def hold(self, reason):
+        return False
+
+    def on_admitted(self):
+        pass
+
+    def has_writes(self):
+        return False
+
+
 def node_in(path, **settings):
     """Return a member that knows one other member, which does not run."""
     defaults = {"name": "m3", "peer_urls": NOWHERE[:1], "join": NOWHERE[1:], "bootstrap": None}

@@ -57,7 +57,7 @@ class Scripted:
         self.failed, self.removed = asyncio.Future(), asyncio.Future()
         self.raft = self._transport = self
         self.startup = SimpleNamespace(is_finished=lambda step: self.has_caught_up)
-        self.changes, self.surveys = [], 0
+        self.changes, self.surveys, self.claim_observers = [], 0, []
         self.configure(voters, learners, outgoing)
         assert state.keys() <= vars(self).keys()
         vars(self).update(state)
@@ -67,6 +67,10 @@ class Scripted:
         members = tuple(presence(each).member for each in bare.ids)
         self.configuration = self.committed_configuration = replace(bare, members=members)
         self.others = [each for each in bare.ids if each != 1]
+
+    def on_claim(self, presence):
+        for observer in self.claim_observers:
+            observer(presence)
 
     def may_stand(self):
         return self.configuration.is_voter(1) or self.committed_configuration.is_voter(1)

@@ -53,7 +53,7 @@ def peer_of(node, **fields):
 
 def believes(locator, caller):
     claims = []
-    locator.on_claim = claims.append
+    locator.claim_observers.append(claims.append)
     locator.answer(caller)
     return bool(claims)
 

@@ -16,7 +16,7 @@ from oarlock.raft import Configuration, Member
 from oarlock.storage import Incarnations
 from oarlock.transport.status import PeerStatus
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Origin, RejectionCode
-from tests.node.parts import NOWHERE, make_transport, node_in
+from tests.node.parts import NOWHERE, Unconcerned, make_transport, node_in
 
 MANUAL = Path(__file__).parents[2] / "docs/internals/life-cycle.md"
 HISTORY = History(7, origin=Origin.BOOTSTRAP)
@@ -84,8 +84,8 @@ async def beginning(facts):
     voters = tuple(range(1, facts.initial_members + 1))
     transport = await make_transport(7, 1, None)
     transport.peer_status = lambda: dict.fromkeys(voters[1:], PeerStatus(False, NOWHERE[0], "", 0, 0))
-    record, history = Incarnations(None, voters[1:]), HistoryTracker(1, HISTORY)
-    vetting = Vetting(record, transport, history, patience=60, plan=rules.start(facts))
+    record, history = Incarnations(None, voters[1:]), HistoryTracker(1, HISTORY, transport.disconnect)
+    vetting = Vetting(record, transport, history, Unconcerned(), patience=60, plan=rules.start(facts))
     begin = vetting.begin(
         lambda: Configuration(voters=voters), position=lambda: (1, 1), take_part=lambda: None, fail=print
     )

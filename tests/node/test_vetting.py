@@ -27,6 +27,7 @@ from oarlock.wire.handshake import (
     Origin,
     RejectionCode,
 )
+from tests.node.parts import Unconcerned
 from tests.polling import until
 from tests.transport.test_tcp import closing, member_of
 
@@ -40,8 +41,10 @@ class OfVoter(Vetting):
 
 async def member(node_id: int, founders: Iterable[int] = ()) -> tuple[TcpTransport, Vetting]:
     transport = TcpTransport(77, node_id, listen=[("127.0.0.1", 0)], random=Random(node_id))
-    history = HistoryTracker(node_id, History(77))
-    vetting = OfVoter(Incarnations(None, {*founders} - {node_id}), transport, history, patience=60)
+    history = HistoryTracker(node_id, History(77), transport.disconnect)
+    vetting = OfVoter(
+        Incarnations(None, {*founders} - {node_id}), transport, history, Unconcerned(), patience=60
+    )
     await transport.start()
     return transport, vetting
 
@@ -124,8 +127,8 @@ async def test_a_founder_counts_as_lost_if_a_working_cluster_looks_for_a_later_m
     cluster_id, has_leader, looked_for, gives_up
 ):
     one, _ = await member(1)
-    history = HistoryTracker(1, History(77, origin=Origin.BOOTSTRAP))
-    vetting = Vetting(Incarnations(None, (2, 3)), one, history, patience=60)
+    history = HistoryTracker(1, History(77, origin=Origin.BOOTSTRAP), one.disconnect)
+    vetting = Vetting(Incarnations(None, (2, 3)), one, history, Unconcerned(), patience=60)
     async with closing(one):
         events = await begin_without_data(vetting, (1, 2, 3))
         urls = ("http://127.0.0.1:9", "no URL")
@@ -280,8 +283,8 @@ async def test_a_member_lets_each_peer_with_more_committed_entries_campaign_firs
 )
 async def test_a_leader_appends_a_no_op_unless_a_recovered_peer_lacks_an_entry(parent, landmarks, no_ops):
     one, _ = await member(1)
-    history = HistoryTracker(1, History(77, 5, Origin.BOOTSTRAP))
-    vetting = Vetting(Incarnations(None, ()), one, history, patience=60)
+    history = HistoryTracker(1, History(77, 5, Origin.BOOTSTRAP), one.disconnect)
+    vetting = Vetting(Incarnations(None, ()), one, history, Unconcerned(), patience=60)
     async with closing(one):
         raft = await begin_with_core(vetting, (2,), 2)
         raft.become_candidate()
@@ -297,7 +300,9 @@ async def test_a_leader_appends_a_no_op_unless_a_recovered_peer_lacks_an_entry(p
 async def test_a_sole_member_does_not_yield_to_a_caller_that_is_too_old(is_too_old: bool) -> None:
     one, _ = await member(1)
     history = History(77, 5, Origin.BOOTSTRAP)
-    vetting = Vetting(Incarnations(None, ()), one, HistoryTracker(1, history), patience=60)
+    vetting = Vetting(
+        Incarnations(None, ()), one, HistoryTracker(1, history, one.disconnect), Unconcerned(), patience=60
+    )
     errors: list[BaseException] = []
     async with closing(one):
         await vetting.begin(

@@ -76,7 +76,7 @@ async def test_unknown_notes_and_senders_are_ignored() -> None:
     async with members(b"a", b"a", b"a") as (first, second, third):
         for note in (b"", b"\x91\x01", bytes(2 << 20)):
             second.out_of_band.send(note, [1])
-        second.out_of_band.on_payload(9, b"\x92\xc4\x01a\xc4\x01b")
+        second.checks._on_payload(9, b"\x92\xc4\x01a\xc4\x01b")
         first.checks.ask(PART)
         await until(lambda: all(one.found for one in (first, second, third)))
         assert [len(one.checks) for one in (first, second, third)] == [0, 0, 0]

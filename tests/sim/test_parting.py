@@ -18,7 +18,7 @@ def test_a_learner_that_stops_just_as_the_leader_promotes_it_passes_the_vote_on(
         # The leader waits a moment for the second learner, and then acts on the answer of the first.
         orchestrator._faults.inject(Fault(0.0, "pause", seconds=10.0), [second])
         locator, callers = first.node.instance.locator, []
-        locator.on_claim = callers.append
+        locator.claim_observers.append(callers.append)
         assert orchestrator._run_until(lambda: bool(callers), 10.0)
         assert callers[0].member.id == fleet.leader().id
         first.stop()

@@ -51,7 +51,7 @@ class Healer:
         self._callers: dict[NodeId, Presence] = {}
         self._reported: set[NodeId] = set()
         self._was_whole = False
-        locator.on_claim = self._on_claim
+        locator.claim_observers.append(self._on_claim)
 
     def problem(self) -> str:
         """Return a reason for `health()` until this member has once been a voter, or reached all voters.

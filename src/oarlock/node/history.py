@@ -189,22 +189,21 @@ class HistoryTracker:
 
     Args:
         history: the stored history, or a new one.
+        disconnect: called with a connected peer whose log turns out to be unrelated to this member's log,
+            or to have diverged from it.
         store: writes the file HISTORY durably. Raises OSError.
         store_landmarks: writes the content of LANDMARKS in the background.
-
-    Attributes:
-        on_conflict: called when the log of a connected peer turns out to be unrelated to this member's log,
-            or to have diverged from it.
     """
 
     def __init__(
         self,
         member_id: NodeId,
         history: History,
+        disconnect: Callable[[NodeId], None],
         store: Callable[[History], None] = lambda history: None,
         store_landmarks: Callable[[HistoryFile], None] = lambda content: None,
     ) -> None:
-        self.on_conflict: Callable[[NodeId], None] = lambda peer: None
+        self._disconnect = disconnect
         self._member_id = member_id
         self._history = self._stored = history
         self._store = store
@@ -284,7 +283,7 @@ class HistoryTracker:
     def drop(self, peer: NodeId) -> None:
         """Disconnect a peer that was accepted."""
         self.peers.pop(peer, None)
-        self.on_conflict(peer)
+        self._disconnect(peer)
 
     def one_is_empty(self, theirs: History) -> bool:
         """Return whether this member or the peer has no data, in which case no operator has to intervene.

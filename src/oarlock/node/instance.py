@@ -6,11 +6,10 @@ and log, runtime, background tasks.
 
 import asyncio
 import logging
-from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from msgspec.structs import astuple, replace
 
@@ -74,6 +73,16 @@ class MemberIds(NamedTuple):
     member_id: NodeId = 0
 
 
+class LifeCycle(Protocol):
+    """What a `MemberInstance` tells the `Node` that has opened it."""
+
+    def hold(self, reason: str) -> bool:
+        """See `VettedMember.hold`."""
+
+    def on_admitted(self) -> None:
+        """See `VettedMember.on_admitted`."""
+
+
 class MemberInstance:
     """The components of a running member.
 
@@ -93,6 +102,7 @@ class MemberInstance:
 
     def __init__(
         self,
+        life_cycle: LifeCycle,
         settings: NodeSettings,
         environment: Environment,
         identity: MemberIds,
@@ -109,25 +119,27 @@ class MemberInstance:
         self.storage: LogStorage
         self.runtime: Runtime
         self.joins: JoinHandler
+        self._life_cycle = life_cycle
         self._settings = settings
         self._environment = environment
         self._files = environment.files
         self._identity = identity
         self._quarantines = quarantines
         self._background: BackgroundFiles
+        self._is_new = False
+        """Whether this start creates the log of an initial member."""
 
     async def open(
         self,
         application: Application,
         plan: rules.Plan,
         join_response: JoinResponse | None,
-        hold: Callable[[str], bool],
     ) -> None:
         """Open everything except the application's services. Raises like `Runtime.start`.
 
         Args:
             join_response: the join response, if the member has just received its ID.
-            plan, hold: see `Vetting`.
+            plan: see `Vetting`.
         """
         settings, environment, parts = self._settings, self._environment, self.parts
         cluster_id, member_id = self._identity
@@ -139,7 +151,7 @@ class MemberInstance:
             others = ()
         incarnations = self.incarnations or Incarnations(directory, others, environment.random)
         self.incarnations = incarnations
-        is_new = initial is not None and (directory is None or not directory.has_log())
+        self._is_new = is_new = initial is not None and (directory is None or not directory.has_log())
         history = stored or self._new_history(join_response, incarnations, is_new)
         known = incarnations.known(member_id) | dict(history.incarnations)
         self.history = self._track_history(
@@ -154,12 +166,12 @@ class MemberInstance:
         self.vetting = Vetting(
             incarnations,
             transport,
+            self.history,
+            self,
             patience=settings.config.election_timeout,
             skip=settings.skip_bootstrap_check,
-            history=self.history,
             peer_urls=settings.peer_urls,
             bootstraps=is_new,
-            hold=hold,
             plan=plan,
         )
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
@@ -196,13 +208,9 @@ class MemberInstance:
         runtime.is_contested = lambda: bool(self.history.conflicts())
         runtime.landmarks = lambda: tuple(map(astuple, self.history.current().landmarks))
         runtime.incarnations = lambda: rules.own_incarnations(self.history.current())
-        self.vetting.has_writes = lambda: runtime.has_requests or not is_new
-        self.vetting.pause = runtime.pause
         self.locator = locator = (
             Locator(settings, environment, runtime, transport, self.history) if environment.surveys else None
         )
-        if locator is not None and settings.add_self and settings.join:
-            self.vetting.find_peers = locator.prepare
         parts.push_async_callback(runtime.close)
         await runtime.start()
 
@@ -316,6 +324,24 @@ class MemberInstance:
         # A single-member cluster whose address has changed since bootstrap, as a container's may.
         return Configuration(voters=(member_id,), members=(replace(initial.members[0], id=member_id),))
 
+    # ---- Called by the vetting check: see `VettedMember`
+
+    async def find_peers(self, is_rejected: bool) -> None:
+        if self.locator is not None and self._settings.add_self and self._settings.join:
+            await self.locator.prepare(is_rejected)
+
+    def hold(self, reason: str) -> bool:
+        return self._life_cycle.hold(reason)
+
+    def on_admitted(self) -> None:
+        self._life_cycle.on_admitted()
+
+    def has_writes(self) -> bool:
+        return self.runtime.has_requests or not self._is_new
+
+    def pause(self, reason: str, seconds: float) -> None:
+        self.runtime.pause(reason, seconds)
+
     # ---- History
 
     def _stored_history(self, directory: DataDir | None) -> History | None:
@@ -347,14 +373,19 @@ class MemberInstance:
     ) -> HistoryTracker:
         member_id = self._identity.member_id
         if directory is None:
-            return HistoryTracker(member_id, history)
+            return HistoryTracker(member_id, history, self._disconnect)
         store = partial(write_history, self._files, directory.path, member_id)
         if history != stored:
             try:
                 store(history)
             except OSError as error:
                 raise unusable(directory.path, error, f"cannot write {HISTORY}") from error
-        return HistoryTracker(member_id, history, store, partial(self._background.write, LANDMARKS))
+        return HistoryTracker(
+            member_id, history, self._disconnect, store, partial(self._background.write, LANDMARKS)
+        )
+
+    def _disconnect(self, peer: NodeId) -> None:
+        self.transport.disconnect(peer)
 
     async def _commit_history_id(self) -> None:
         """As the leader, commit a history ID once all members are connected."""

@@ -46,7 +46,7 @@ class Locator:
 
     Attributes:
         own: what this member's settings say about it.
-        on_claim: called with each member of this history that claims its ID.
+        claim_observers: called with each member of this history that claims its ID.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class Locator:
         transport: NodeTransport,
         history: HistoryTracker,
     ) -> None:
-        self.on_claim: Callable[[Presence], None] = lambda presence: None
+        self.claim_observers: list[Callable[[Presence], None]] = []
         self._settings = settings
         self._environment = environment
         self._runtime = runtime
@@ -206,7 +206,8 @@ class Locator:
         if has_room and not self._runtime.is_connected(member.id):
             self._hints[member.id] = member, self._clock()
         self._use_hints()
-        self.on_claim(other)
+        for observer in self.claim_observers:
+            observer(other)
 
     def _use_hints(self) -> None:
         self._hints = {key: hint for key, hint in self._hints.items() if self._is_useful(*hint)}

@@ -160,6 +160,8 @@ class Node:
         """The lines that were logged since this member last participated."""
         self._deadline: asyncio.Timeout | None = None
         self._stopping = self._has_parted = False
+        self._has_services = False
+        """Whether the application has started its services on the latest instance."""
 
     @property
     def peer_urls(self) -> tuple[str, ...]:
@@ -568,7 +570,7 @@ class Node:
         """
         settings = self._settings
         incarnations = self._unfinished_bootstrap()
-        self.instance = None
+        self.instance, self._has_services = None, False
         stored = None if settings.data_dir is None else DataDir.identity(settings.data_dir, self._files)
         facts = self._facts()._replace(has_identity=bool(join_response or stored))
         plan = rules.start(facts)
@@ -601,9 +603,9 @@ class Node:
             self.identity = MemberIds(settings.bootstrap.cluster_id, settings.bootstrap.member_id)
         kept = incarnations if plan.in_memory else None
         self.instance = instance = MemberInstance(
-            settings, self._environment, self.identity, self._quarantines, kept
+            self, settings, self._environment, self.identity, self._quarantines, kept
         )
-        await instance.open(self._application, plan, join_response, self._hold)
+        await instance.open(self._application, plan, join_response)
         runtime = instance.runtime
         runtime.reporter.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)
@@ -614,7 +616,7 @@ class Node:
             await self._find_others(instance)
         self.runtime = runtime
         await self._application.serve(runtime, instance.parts)
-        instance.vetting.on_admitted = partial(self._enter, State.SERVING)
+        self._has_services = True
         self._enter(State.SERVING if instance.vetting.admitted else State.BOOTSTRAPPING)
         return runtime
 
@@ -716,11 +718,6 @@ class Node:
                 await self._quarantine(path, SuspectData(reason, cause=LossCause.EMPTY))
         raise ReopenRequired(reason)
 
-    def _hold(self, reason: str) -> bool:
-        self._waiting = reason
-        self.on_state(self.state)  # a `Replica` begins to serve its status only then
-        return not self._stopping
-
     async def _find_others(self, instance: MemberInstance) -> None:
         """Look up the peers' addresses for the transport; stop early if a leader sends its data."""
         bootstrap, runtime = self._settings.bootstrap, instance.runtime
@@ -762,6 +759,17 @@ class Node:
         if path is not None and not failed.cancelled() and isinstance(failed.result(), DataLost):
             with suppress(StorageError):  # the next start checks with the peers again
                 store_suspicion(self._files, path, self._suspicion_of(failed.result()))
+
+    # ---- Called by the instance: see `LifeCycle`
+
+    def hold(self, reason: str) -> bool:
+        self._waiting = reason
+        self.on_state(self.state)  # a `Replica` begins to serve its status only then
+        return not self._stopping
+
+    def on_admitted(self) -> None:
+        if self._has_services:  # Otherwise, `_open` enters the state once they have started.
+            self._enter(State.SERVING)
 
     # ---- Status
 

@@ -19,8 +19,9 @@ a new ID.
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -105,6 +106,28 @@ def _no_entries(index: int) -> None:
     return None
 
 
+class VettedMember(Protocol):
+    """What `Vetting` asks of the member that it checks. `oarlock.node.instance` implements it."""
+
+    async def find_peers(self, is_rejected: bool) -> None:
+        """Give the transport the peers' addresses, if the member has to look for them.
+
+        This is awaited first, and again if a peer has rejected this member as removed.
+        """
+
+    def hold(self, reason: str) -> bool:
+        """Note a reason to delay the start, and return whether to do so."""
+
+    def on_admitted(self) -> None:
+        """Note that the member starts to participate."""
+
+    def has_writes(self) -> bool:
+        """Return whether clients may have written to the member."""
+
+    def pause(self, reason: str, seconds: float) -> None:
+        """Refuse requests for this long."""
+
+
 class Vetting(HandshakePolicy):
     """Checks with the peers that this member has not lost data, and responds to the peers' own checks.
 
@@ -114,15 +137,9 @@ class Vetting(HandshakePolicy):
             member has lost its data.
         peer_urls: this member's own peer URLs.
         bootstraps: whether this start creates the member's log.
-        hold: called with a reason to delay the start; returns whether to do so.
         plan: what this member waits for if it has no data.
 
     Attributes:
-        on_admitted: called when this member starts to participate.
-        find_peers: if set, it is awaited first, and may give the transport the peers' addresses. It is
-            awaited again, with True, if a peer has rejected this member as removed.
-        has_writes: returns whether clients may have written to this member.
-        pause: called with a reason, and for how many seconds this member has to refuse requests.
         admitted: whether this member participates.
         fork: the error message, if this member has stopped participating because its leader lacks committed
             entries.
@@ -133,18 +150,14 @@ class Vetting(HandshakePolicy):
         record: Incarnations,
         transport: NodeTransport,
         history: HistoryTracker,
+        member: VettedMember,
         *,
         patience: float,
         skip: bool = False,
         peer_urls: tuple[str, ...] = (),
         bootstraps: bool = False,
-        hold: Callable[[str], bool] = lambda reason: False,
         plan: Plan = rules.RESUME,
     ) -> None:
-        self.on_admitted: Callable[[], None] = lambda: None
-        self.find_peers: Callable[[bool], Awaitable[None]] | None = None
-        self.has_writes: Callable[[], bool] = lambda: False
-        self.pause: Callable[[str, float], None] = lambda reason, seconds: None
         self.admitted = False
         self.fork = ""
         self._fork_ends_with = NOBODY
@@ -152,7 +165,7 @@ class Vetting(HandshakePolicy):
         self._transport = transport
         self._timeout = patience
         self._skip = skip
-        self._hold = hold
+        self._member = member
         self._plan = plan
         self._young_until = math.inf if bootstraps else -math.inf
         self._history = history
@@ -182,7 +195,6 @@ class Vetting(HandshakePolicy):
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         transport.handshaker.guard = self
-        history.on_conflict = transport.disconnect
         if record.unconfirmed and not skip:
             transport.ask_founders(record.unconfirmed)
 
@@ -224,8 +236,7 @@ class Vetting(HandshakePolicy):
         if own.alone:
             self._disconnect_all()  # callers that were accepted before the log was loaded have to ask again
         self._review_again((*self._early.items(), *self._replies.items()))
-        if self.find_peers is not None:
-            await self.find_peers(False)
+        await self._member.find_peers(False)
         if not self._skip:
             if self._plan.claim_seconds and own.member in own.configuration.voters and not own.has_data:
                 await self._wait_until(lambda: False, self._plan.claim_seconds)
@@ -233,8 +244,8 @@ class Vetting(HandshakePolicy):
             patience = max(self._timeout, REPLY_SECONDS) if self._missing else self._timeout
             await self._wait_until(lambda: self._has_replies(is_new), patience)
         codes = [each.code for each in self._replies.values() if isinstance(each, HelloRejected)]
-        if self.find_peers is not None and self._lost is None and RejectionCode.REMOVED in codes:
-            await self.find_peers(True)
+        if self._lost is None and RejectionCode.REMOVED in codes:
+            await self._member.find_peers(True)
         self._has_asked = True
         self._review_again(self._replies.items())
         # A `Replica` that has applied an entry could not be reopened with the new ID.
@@ -253,7 +264,7 @@ class Vetting(HandshakePolicy):
         for each in self._replies.values():
             cause = each and each.history and rules.yields_to_peer(self._standing(), each.history, added=True)
             if cause is LossCause.SUPERSEDED and isinstance(each, HelloRejected):
-                return self._hold(each.reason)
+                return self._member.hold(each.reason)
         return False
 
     def heard(self, messages: list[Message]) -> None:
@@ -318,8 +329,8 @@ class Vetting(HandshakePolicy):
         own = self._standing()
         if hello.urls and not self._skip and (cause := rules.yields_to_caller(own, hello, relation)):
             # With another cluster ID, the caller may be a stranger, whose effect has to end when it is gone.
-            if own.alone and theirs.cluster_id != own.history.cluster_id and self.has_writes():
-                self.pause(_CLAIMED.format(wording().join_setting), CONFLICT_SECONDS)
+            if own.alone and theirs.cluster_id != own.history.cluster_id and self._member.has_writes():
+                self._member.pause(_CLAIMED.format(wording().join_setting), CONFLICT_SECONDS)
             else:
                 self._suspect(cause, urls=hello.urls)
         if rules.supersedes(own.history, theirs):
@@ -511,7 +522,7 @@ class Vetting(HandshakePolicy):
         for peer, answer in self._replies.items():
             if peer in self._history.peers:
                 self._defer_to(peer, answer)
-        self.on_admitted()
+        self._member.on_admitted()
 
     async def _wait(self, take_part: Callable[[], None], fail: Callable[[BaseException], None]) -> None:
         self._report = report = WaitingLog()

@@ -71,7 +71,7 @@ class ConsistencyChecks:
         self._finished: deque[bytes] = deque(maxlen=_CHECKS_MAX)
         """The IDs of recently finished checks, so that a late report does not start the same check again."""
         self._unread: asyncio.Queue[bytes] = asyncio.Queue()
-        self.member.out_of_band.on_payload = self._on_payload
+        self.member.out_of_band.listeners.append(self._on_payload)
 
     def __len__(self) -> int:
         """Return the number of checks in progress."""
@@ -110,7 +110,7 @@ class ConsistencyChecks:
                     continue
                 self._broadcast(part, value)
         finally:
-            self.member.out_of_band.on_payload = lambda sender, payload: None
+            self.member.out_of_band.listeners.remove(self._on_payload)
             self._open.clear()  # turns the pending timers into no-ops
 
     def _broadcast(self, part: bytes, value: bytes) -> None:

@@ -24,13 +24,11 @@ class OutOfBandChannel:
     """Exchanges out-of-band messages with the other members of one Raft group.
 
     Attributes:
-        on_payload: called with the sender and the payload of each message.
-        listeners: additional callbacks like `on_payload`. Each listener ignores the payloads that it cannot
-            decode.
+        listeners: called with the sender and the payload of each message. Each listener ignores the payloads
+            that it cannot decode.
     """
 
     def __init__(self, transport: Transport, group: int, node_id: NodeId) -> None:
-        self.on_payload: Callable[[NodeId, bytes], None] = lambda sender, payload: None
         self.listeners: list[Callable[[NodeId, bytes], None]] = []
         self._transport = transport
         self._group = out_of_band_group(group)
@@ -54,5 +52,5 @@ class OutOfBandChannel:
         for message in messages:
             if isinstance(message, Propose):
                 for payload in message.commands:
-                    for listener in (self.on_payload, *self.listeners):
+                    for listener in tuple(self.listeners):
                         listener(message.sender, payload)

@@ -181,9 +181,8 @@ class Proposals(metaclass=Slotted):
         self._number = 0
         self.is_urgent: Callable[[bytes], bool] | None = None
         """Selects the commands that a leader may let overtake. They share no message with the others."""
-        self.on_finished: OnFinished = lambda commands, requests, outcomes, has_failures, began: None
-        self.clock: Callable[[], float] = lambda: 0.0
-        """Times the groups for `on_finished`."""
+        self._on_finished: OnFinished | None = None
+        self._clock: Callable[[], float] | None = None
         self.count = 0
         """The number of pending proposals."""
         self.size = 0
@@ -211,6 +210,10 @@ class Proposals(metaclass=Slotted):
         """The latest term in which a batch was rejected. A rejection means that the term's leader has stepped
         down, so nothing is sent until the next term."""
         self._expiry = DeadlineTimer(self._expire)
+
+    def observe(self, on_finished: OnFinished, clock: Callable[[], float]) -> None:
+        """Report each group of proposals that ends from now on. `clock` tells when a group begins."""
+        self._on_finished, self._clock = on_finished, clock
 
     def add(
         self, data: bytes, on_done: OnDone, request: Any, timeout: float, now: float, only_in: Term = ANY
@@ -242,8 +245,9 @@ class Proposals(metaclass=Slotted):
         deadline = now + timeout
         tag = _TAG.pack(self._origin, self._number)
         is_urgent = self.is_urgent is not None and self.is_urgent(data)
+        began = 0.0 if self._clock is None else self._clock()
         self._open = self._waiting[tag] = _ProposalBundle(
-            [tag + data], [on_done], [request], timeout, deadline, only_in, is_urgent, self.clock()
+            [tag + data], [on_done], [request], timeout, deadline, only_in, is_urgent, began
         )
         self.queued.append(tag)
         if deadline < self._expiry.due:
@@ -533,6 +537,7 @@ class Proposals(metaclass=Slotted):
                 fatal = violated  # deferred: the other callers would never get their results
             except Exception as raised:
                 report(raised)
-        self.on_finished(bundle.commands, bundle.requests, outcomes, self.failed != failed, bundle.began)
+        if self._on_finished is not None:
+            self._on_finished(bundle.commands, bundle.requests, outcomes, self.failed != failed, bundle.began)
         if fatal is not None:
             raise fatal

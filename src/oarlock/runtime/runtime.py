@@ -509,7 +509,7 @@ class Runtime(metaclass=Slotted):
 
     def observe_proposals(self, on_finished: OnFinished, clock: Callable[[], float]) -> None:
         """Report each group of proposals that ends, which costs far less than a callback for each one."""
-        self._proposals.on_finished, self._proposals.clock = on_finished, clock
+        self._proposals.observe(on_finished, clock)
 
     def has_room(self) -> bool:
         """Whether another command fits into the window: see `oarlock.runtime.apply_pace`."""

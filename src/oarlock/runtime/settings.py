@@ -9,6 +9,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.machine import InThread
 from oarlock.raft.trace import Event
+from oarlock.unbound import unbound
 
 COMMIT_DELAY = 0.002
 """The value that the runtime uses for `Config.commit_delay`. Under load, the commit index can nearly always
@@ -144,7 +145,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     """Randomness for election timeouts and proposal tags. A fixed seed makes a run reproducible."""
     trace: Callable[[Event], None] | None = None
     """Receives the core's events."""
-    wake: Callable[[], None] = lambda: None
-    """Schedules the ready loop, because the core has something to do. Set by `Runtime`."""
-    fail: Callable[[BaseException], None] = lambda error: None
-    """Stops the member, because it cannot continue. Set by `Runtime`."""
+    wake: Callable[[], None] = unbound("Host.wake")
+    """Schedules the ready loop, because the core has work. `Runtime` binds it to `ReadyLoop.schedule`."""
+    fail: Callable[[BaseException], None] = unbound("Host.fail")
+    """Stops the member, because it cannot continue. `Runtime` binds it to `Runtime.fail`."""

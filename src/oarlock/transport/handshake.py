@@ -49,11 +49,11 @@ class Handshaker:
         was_removed: returns whether a member was permanently removed.
         has_member_at: returns whether there is another member with one of these peer URLs, other than a
             removed one.
+        process_of: returns the number of the process to which this member is connected at a peer's address,
+            or 0.
 
     Attributes:
         process: a random number that tells this process from others with the same member ID, or 0.
-        process_of: returns the number of the process to which this member is connected at a peer's address,
-            or 0.
         incarnation: this member's random data directory ID until bootstrap completes, and 0 afterwards.
         unlogged_renewals: whether this member renews leases without writing to the Raft log.
     """
@@ -64,6 +64,7 @@ class Handshaker:
         node_id: NodeId,
         was_removed: Callable[[NodeId], bool],
         has_member_at: Callable[[tuple[str, ...]], bool],
+        process_of: Callable[[NodeId], int],
     ) -> None:
         self.cluster_id = cluster_id
         self._node_id = node_id
@@ -72,7 +73,7 @@ class Handshaker:
         self.guard = HandshakePolicy()
         self.incarnation = 0
         self.process = 0
-        self.process_of: Callable[[NodeId], int] = lambda peer: 0
+        self._process_of = process_of
         self.unlogged_renewals = False
 
     def hello(self, to: NodeId, urls: tuple[str, ...] = ()) -> Hello:
@@ -113,7 +114,7 @@ class Handshaker:
             )
         if hello.sender == self._node_id or hello.sender < 1:
             return HelloRejected(f"it claims to be member {hello.sender:x}, which is invalid")
-        if self.process_of(hello.sender) not in (0, hello.process):
+        if self._process_of(hello.sender) not in (0, hello.process):
             return HelloRejected(
                 f"another process runs as member {hello.sender:x} at that member's address: is the caller a "
                 "copy? To use a copy, stop it and run `oarlock member recover --force --peer-urls URL` on "

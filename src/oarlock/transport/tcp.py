@@ -110,8 +110,9 @@ class TcpTransport(BaseTransport[Address]):
         """Tasks that close links that are no longer needed."""
         self._fetches: dict[asyncio.StreamWriter, None] = {}
         self._answer_joins: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
-        self.handshaker = Handshaker(cluster_id, node_id, self.was_removed, self.has_member_at)
-        self.handshaker.process_of = lambda peer: self._links[peer].process if peer in self._links else 0
+        self.handshaker = Handshaker(
+            cluster_id, node_id, self.was_removed, self.has_member_at, self._process_of
+        )
         self._link_settings = LinkSettings(
             self.handshaker, lambda: self._own_urls, ssl_client, random, queue_bytes_max, silence_max
         )
@@ -121,6 +122,9 @@ class TcpTransport(BaseTransport[Address]):
         self._silence_timer: asyncio.TimerHandle | None = None
         self._running = False
         self._closed = False
+
+    def _process_of(self, peer: NodeId) -> int:
+        return self._links[peer].process if peer in self._links else 0
 
     @property
     def cluster_id(self) -> int:

@@ -131,7 +131,9 @@ class SimTransport(BaseTransport[str]):
         self._network = network
         self._host = host
         self.node_id = node_id
-        self.handshaker = Handshaker(cluster_id, node_id, self.was_removed, self.has_member_at)
+        self.handshaker = Handshaker(
+            cluster_id, node_id, self.was_removed, self.has_member_at, process_of=lambda peer: 0
+        )
         self._on_delivered = on_delivered
         self._chunk_bytes = chunk_bytes
         self._silence_max = silence_max
