@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.machine.encoding.bounded_encoding import encode_within
-from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.bounded_encoding import bounded, encode_within
+from oarlock.machine.encoding.pydantic_models import encode_value, fields_of
 
 TEXT = "x" * 1000
 
@@ -78,6 +78,14 @@ def test_the_limit_is_exact_for_a_large_value(wrap: Any) -> None:
     whole = encode_value(value := wrap([wrap(TEXT)] * 500))
     assert encode_within(value, len(whole)) == encode_within(value, 1 << 26) == whole
     assert encode_within(value, len(whole) - 1) is None
+
+
+def test_the_limit_is_exact_around_the_size_of_each_small_buffer() -> None:
+    encode = bounded(fields_of)
+    for length in (0, *range(420, 460), *range(8160, 8200)):
+        whole = encode_value(value := Record("x" * length))
+        assert encode(value, len(whole)) == whole
+        assert encode(value, len(whole) - 1) is None
 
 
 @pytest.mark.parametrize(

@@ -180,3 +180,18 @@ def test_exact_arguments_are_encoded_as_they_are_in_general():
             shortened += 1
             assert data == spec._encode_passed("store", arguments, passed), seed
     assert shortened >= 50
+
+
+def test_one_method_encodes_exact_arguments_for_each_prefix_and_count():
+    @dataclass
+    class Place:
+        number: int
+
+    @oarlock.command
+    def store(self, first: Place, second: int = 0) -> None: ...
+
+    spec = MethodSignature(store)
+    for name in ("store", "part.store", "store"):
+        for arguments in ((Place(1),), (Place(1), 2)):
+            passed = spec._pass(arguments)
+            assert spec._encode_exact(name, passed) == spec._encode_passed(name, arguments, passed)

@@ -228,7 +228,7 @@ class Admission:
         parts = self._machine.commands.original_parts
         return (
             self._versioned
-            or (self._takes_records and ENCODED_TAG in data)
+            or (self._takes_records and data.find(ENCODED_TAG) >= 0)  # `in` takes twice as long.
             or (parts is not None and bool(parts.replaced()))
         )
 

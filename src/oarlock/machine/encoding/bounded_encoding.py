@@ -15,8 +15,8 @@ from oarlock.machine.encoding.pydantic_models import encode_value, fields_of
 
 _FIRST_MAX = 1 << 15
 """The largest size of the first buffer. Every call fills it with zeros, also for a small value."""
-_SMALL_BYTES = 1 << 13
-_new_small_buffer = bytearray(_SMALL_BYTES).copy
+_SMALL_BUFFERS = bytearray(448), bytearray(1 << 13)
+"""`bounded` tries a copy of each. Python's own allocator has room for the first, and is much faster."""
 _END = object()
 """Follows the value, to release the buffer before the encoder truncates it."""
 _FRAME_BYTES = 2
@@ -76,13 +76,15 @@ def bounded(read_fields: Callable[[Any], Any]) -> Callable[[Any, int], bytes | N
     encode_into = Encoder(enc_hook=read_fields).encode_into
 
     def encode(value: Any, limit: int) -> bytes | None:
-        view = memoryview(buffer := _new_small_buffer())
-        try:
-            encode_into(value, buffer)
-        except BufferError:
-            return encode_within(value, limit, read_fields)
-        view.release()
-        return take_bytes(buffer) if len(buffer) <= limit else None
+        for empty in _SMALL_BUFFERS:
+            view = memoryview(buffer := empty.copy())
+            try:
+                encode_into(value, buffer)
+            except BufferError:
+                continue
+            view.release()
+            return take_bytes(buffer) if len(buffer) <= limit else None
+        return encode_within(value, limit, read_fields)
 
     return encode
 

@@ -123,14 +123,15 @@ class Exactness:
 
     def prove(self, value: Any, items_max: float = math.inf) -> Proof | None:
         """Return the proof that a value is exact, or None if there is none, or if it has too many items."""
-        proof, (classes, check, _) = Proof(room=items_max), self._compiled.root
-        if type(value) in classes:
+        proof, rule = Proof(room=items_max), self._compiled.root
+        if type(value) in rule.classes:
             return proof
         try:
-            proof.details = check(value, proof)
+            proof.details = rule.check(value, proof)
         except _Unproven, RecursionError, KeyError, AttributeError:  # The last two: a field is missing.
             return None
-        return proof if len(set(map(id, proof.objects))) == len(proof.objects) else None
+        count = len(proof.objects)
+        return proof if count < 2 or len(set(map(id, proof.objects))) == count else None
 
 
 class _Compiler:

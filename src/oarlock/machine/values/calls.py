@@ -138,6 +138,8 @@ class MethodSignature(metaclass=Slotted):
         """The rest of a `Call` with plain arguments. Its shape asks for the details of the result."""
         self._described_tail = (0, 0, 0, self.defaults, self.shape, None, 0)
         """The fields from `Call.session` to `Call.original`, for a call that describes its types."""
+        self._frames: dict[tuple[str, int], tuple[bytes, bytes]] = {}
+        """The bytes before and after exact arguments, by the name of a call and the number of arguments."""
         self._counts = tuple(range(len(needed), len(parameters) + 1))
         """The argument counts that a stored call can have."""
         self._positional_max = len(parameters) - len(self.keywords)
@@ -230,12 +232,20 @@ class MethodSignature(metaclass=Slotted):
         """Do the same as `_encode_passed` for exact arguments without code or details, or return b""."""
         if self._has_code:
             return b""
-        raw = []
+        head, tail = self._frames.get((name, len(passed))) or self._add_frame(name, len(passed))
+        parts = [head]
         for each in passed:
             if each.details is not None or not (each.is_exact or type(each.received) in ATOMS):
                 return b""
-            raw.append(msgspec.Raw(each.encoded))
-        return encode_value((name, raw, *(self._plain_tail if self._is_nameless else self._described_tail)))
+            parts.append(each.encoded)
+        parts.append(tail)
+        return b"".join(parts)
+
+    def _add_frame(self, name: str, count: int) -> tuple[bytes, bytes]:
+        further = self._plain_tail if self._is_nameless else self._described_tail
+        example, tail = encode_value((name, [None] * count, *further)), encode_value(further)[1:]
+        frame = self._frames[name, count] = example[: len(example) - len(tail) - count], tail
+        return frame
 
     def _encode_passed(self, name: str, args: tuple[Any, ...], passed: list[Passed]) -> bytes:
         raw, details = [msgspec.Raw(each.encoded) for each in passed], [each.details for each in passed]
