@@ -6,6 +6,7 @@ import re
 import runpy
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -120,7 +121,7 @@ def test_a_file_moves_in_is_migrated_and_returns_from_a_backup(shell: Shell) -> 
 
     exec(before, {})
     Path("notes.py").write_text(notes)
-    Path("app.py").write_text(app.replace("every=10", "every=1"))
+    Path("app.py").write_text(app.replace("log_every=10", "log_every=1"))
     shell.run(move_in)
     for name, line in lines.items():
         shell.start(name, line)
@@ -135,13 +136,15 @@ def test_a_file_moves_in_is_migrated_and_returns_from_a_backup(shell: Shell) -> 
         shell.until_healthy(name)
     shell.expect(later_calls, later_answers)
 
-    def is_backed_up() -> None:
-        backups = sorted(Path("backups").glob("*.backup"))
-        assert backups
-        oarlock.replay(saved := runpy.run_path("notes.py")["Notes"](), backups[-1])
+    def is_shipped() -> None:
+        """The next backup is an hour away, so only the shipped log has the upgrade and the last note."""
+        assert list(Path("backups").glob("*.pieces/*.piece"))
+        trial = Path(tempfile.mkdtemp(dir="."), "data")
+        oarlock.restore("backups", trial, name="a", initial_cluster="a=http://127.0.0.1:7001")
+        oarlock.replay(saved := runpy.run_path("notes.py")["Notes"](), trial)
         assert saved.read()[-1]["body"] == "oiled"
 
-    insist(is_backed_up)
+    insist(is_shipped)
     shell.stop("abc")
     shell.run(lose_disks)
     for name, line in lines.items():

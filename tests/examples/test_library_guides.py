@@ -298,7 +298,7 @@ async def test_the_shop_puts_its_build_in_force(reader: Reader, tmp_path, monkey
     monkeypatch.setenv("GIT_SHA", "4f2a9c1")
     with closing(PortReservation()) as ports:
         place = {"name": "a", "data_dir": tmp_path / "a", "peers": f"a=http://127.0.0.1:{ports.take()}"}
-        await reader.run(examples("guide/library/deploy")[1], os=os, Shop=banks.Bank, **place)
+        await reader.run(examples("guide/library/deploy-objects")[2], os=os, Shop=banks.Bank, **place)
         async with reader.names["replica"] as replica:
             await until(replica.health)
             assert replica.status().machine.build.in_force == "4f2a9c1"
@@ -315,7 +315,7 @@ async def test_the_till_moves_to_cents_before_its_first_command(reader: Reader) 
 
     async with reader.member(Till()) as replica:
         await replica.submit(Till.pay, 1)
-    await reader.run(examples("guide/library/deploy")[0], oarlock=oarlock)
+    await reader.run(examples("guide/library/deploy-objects")[0], oarlock=oarlock)
     async with reader.member(till := reader.names["Till"]()) as replica:
         await replica.submit(type(till).pay, 2)
         assert till.total == 300
@@ -323,7 +323,7 @@ async def test_the_till_moves_to_cents_before_its_first_command(reader: Reader) 
 
 @plain_only
 async def test_the_bank_keeps_its_old_behavior_until_the_switch(reader: Reader) -> None:
-    await reader.run(examples("guide/library/deploy-objects")[1])
+    await reader.run(examples("reference/without-a-build")[0])
     bank = reader.names["Bank"]()
     with at_version(1):
         bank.pay_in("ann", 70)
@@ -346,7 +346,7 @@ async def test_the_shop_with_a_renamed_and_a_removed_field_reads_its_orders(read
 
     async with reader.member(Shop()) as replica:
         await replica.submit(Shop.place)
-    await reader.run(examples("guide/library/deploy-objects")[0], oarlock=oarlock, pydantic=pydantic)
+    await reader.run(examples("guide/library/deploy-objects")[1], oarlock=oarlock, pydantic=pydantic)
     async with reader.member(shop := reader.names["Shop"]()):
         assert shop.orders[1].model_dump() == {"buyer": "ann"}
 
