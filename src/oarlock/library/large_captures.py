@@ -107,11 +107,11 @@ class LargeCaptures:
     Args:
         may_fork: See `SnapshotPolicy.fork`.
         cpu_time: The clock that measures what the checksums cost.
+        is_urgent: Returns whether all commands of the cluster wait for this member's snapshot.
+        unproposed: Does the same as `Runtime.waiting_calls`, for the commands that wait for their admission.
 
     Attributes:
         is_closing: Whether the member stops, so that no command waits for a capture.
-        is_urgent: Returns whether all commands of the cluster wait for this member's snapshot.
-        unproposed: Does the same as `Runtime.waiting_calls`, for the commands that wait for their admission.
     """
 
     def __init__(
@@ -121,13 +121,14 @@ class LargeCaptures:
         *,
         may_fork: bool | None = False,
         cpu_time: Callable[[], float] = time.thread_time,
+        is_urgent: Callable[[], bool] = lambda: False,
+        unproposed: Callable[[], list[tuple[float, float]]] = list,
     ) -> None:
         self._runtime, self._adapter = runtime, adapter
         self._may_fork = None if may_fork is None else bool(may_fork)
         self._cpu_time = cpu_time
         self.is_closing = False
-        self.is_urgent: Callable[[], bool] = lambda: False
-        self.unproposed: Callable[[], list[tuple[float, float]]] = list
+        self._is_urgent, self._unproposed = is_urgent, unproposed
         self._clock = asyncio.get_running_loop().time
         self._turn = asyncio.Lock()
         self._snapshots = 0
@@ -186,7 +187,7 @@ class LargeCaptures:
     async def _snapshot_in_steps(
         self, begin: Callable[[], Stepwise[Capture]], may_hand_over: bool
     ) -> Capture:
-        if may_hand_over and not self.is_urgent():
+        if may_hand_over and not self._is_urgent():
             await self._hand_over()
         unpause = self._runtime.pause_applying()
         try:
@@ -225,7 +226,7 @@ class LargeCaptures:
     async def _wait_for_permit(self) -> None:
         """Wait for this member's turn again, because a new leader knows nothing of the old one's permits."""
         runtime, deadline = self._runtime, self._clock() + _PERMIT_SECONDS
-        while not (self.is_closing or self.is_urgent()) and self._clock() < deadline:
+        while not (self.is_closing or self._is_urgent()) and self._clock() < deadline:
             if await runtime.renew_snapshot_permit():
                 return
 
@@ -320,7 +321,7 @@ class LargeCaptures:
                 seconds += self._cpu_time() - began
                 await asyncio.sleep(0)
                 if self._clock() >= looked_at + _LOOK_SECONDS:
-                    unproposed = self.unproposed()
+                    unproposed = self._unproposed()
                     looked_at, calls = self._clock(), self._runtime.waiting_calls() + unproposed
                     if any(min(waited, looked_at - paused_at) >= NOTICEABLE_SECONDS for waited, _ in calls):
                         self._explain_once()
@@ -378,7 +379,7 @@ class LargeCaptures:
             return None
         try:
             *chunks, last = await forked_work.run_in_child(
-                lambda: _with_report(work), cause, confined=confined, is_urgent=self.is_urgent()
+                lambda: _with_report(work), cause, confined=confined, is_urgent=self._is_urgent()
             )
             report = msgspec.msgpack.decode(last, type=_Report)
             if report.may_be_of_child:

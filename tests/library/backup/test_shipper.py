@@ -81,7 +81,7 @@ class Moody(oarlock.StateMachine):
 
 
 def schedule_of(member):
-    return member._access._components.backup_status.__self__
+    return member._access._components._backups
 
 
 def shipper_of(member):

@@ -112,7 +112,7 @@ class LogShipper:
         self._foreign: set[ListedPiece] = set()
         """The pieces that `conflict` is about. They stay foreign after a backup, and after a compaction."""
         self._keeps_entries = False
-        machine.on_applied = self._tail.add
+        machine.on_applied.append(self._tail.add)
         subscribe(runtime, Shipped, self._hear)
 
     def _hear(self, sender: NodeId, message: Shipped) -> None:

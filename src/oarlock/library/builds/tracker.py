@@ -42,6 +42,7 @@ class BuildTracker:
     Args:
         is_replay_unconfirmed: Returns whether the state comes from a replay that may yet be refused.
         last_recorded: Returns the index up to which a replay is compared with what this member has recorded.
+        is_founding: Returns whether a new or restored cluster has yet to log its first version.
 
     Attributes:
         own: This member's build, whose name is "" if it has none.
@@ -54,7 +55,6 @@ class BuildTracker:
         unclaimed_from: The index from which that includes edited commands, or None.
         any_lacks_snapshots: Whether a running member has reported that it cannot write a snapshot.
         is_manual: Whether upgrades are left to an operator, so that a build has to suit the earlier version.
-        is_founding: Returns whether a new or restored cluster has yet to log its first version.
         is_rehearsing: Whether upgrades are running that will be undone.
         failed_upgrade: Why their rehearsal has failed, or "".
         unreadable: Why this member's code could not load the state, so that it has none; otherwise "".
@@ -68,26 +68,27 @@ class BuildTracker:
         identity: BuildIdentity,
         is_replay_unconfirmed: Callable[[], bool],
         last_recorded: Callable[[], int],
+        is_founding: Callable[[], bool],
     ) -> None:
         self._adapter = adapter
         self._is_replay_unconfirmed = is_replay_unconfirmed
         self.last_recorded = last_recorded
+        self._is_founding = is_founding
         self.identity, self.own, self.commands = identity, identity.build, identity.checksums
         self.has_build = bool(self.own.name) and adapter.can_snapshot
         self.unclaimed_from: int | None = None
         self.any_lacks_snapshots = False
-        self.on_outdated: Callable[[str], None] = lambda reason: None
+        self.on_outdated: list[Callable[[str], None]] = []
         self._is_outdated = False
         self._allowed_in: Tenure | None = None
         """A tenure that is known to allow this member's build. Every command in a session asks."""
         self.is_manual = self.is_rehearsing = self._is_rewinding = False
-        self.is_founding: Callable[[], bool] = lambda: False
         self.failed_upgrade = self.unreadable = ""
         self._held_version = self.inherited_at = 0
         self.custody = rules.Custody()
         self.awaits = self.latest = Tenure()
         self._latest_at = self.backlog = self.accepted_at = 0
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change: list[Callable[[], None]] = []
         adapter.on_tenure = self._enter
 
     @property
@@ -118,7 +119,7 @@ class BuildTracker:
             return bool(self.tenure.build)
         if self.own.is_of_version and not self.tenure.number:
             # One deployment may bring both the first build and a new version.
-            return self._adapter.logs_statements and not self.is_founding()
+            return self._adapter.logs_statements and not self._is_founding()
         return bool(self.own.name and self.tenure.number)
 
     @property
@@ -212,7 +213,12 @@ class BuildTracker:
     def note_outdated(self, is_outdated: bool) -> None:
         if is_outdated or self._is_outdated:
             self._is_outdated = is_outdated
-            self.on_outdated(self.reason if is_outdated else "")
+            for callback in self.on_outdated:
+                callback(self.reason if is_outdated else "")
+
+    def note_change(self) -> None:
+        for callback in self.on_change:
+            callback()
 
     def may_execute(self, index: int) -> bool:
         return self.is_in_force or index <= max(self.accepted_at, self.inherited_at)
@@ -228,7 +234,7 @@ class BuildTracker:
         if not count or self._is_outdated:
             self.note_outdated(not count)
         if not count:
-            self.on_change()
+            self.note_change()
         elif not self._is_native:
             self._add_to_backlog(entries[:count])
         return count
@@ -285,7 +291,7 @@ class BuildTracker:
         for entry in entries:
             if new := _successor(self.latest, entry):
                 self.latest, self._latest_at = new, entry.index
-                self.on_change()
+                self.note_change()
             elif entry.index > self._latest_at and not self.unreadable:
                 self._held_version = max(self._held_version, _version_in(self.latest, entry))
 
@@ -306,7 +312,7 @@ class BuildTracker:
         """Note that this member's code has refused its snapshot, or the version of the state."""
         self.custody, self.backlog, self.unreadable = rules.Custody(is_native=False), 0, str(error)
         self.note_outdated(True)
-        self.on_change()
+        self.note_change()
 
     @contextmanager
     def rewinding(self) -> Iterator[None]:
@@ -329,7 +335,7 @@ class BuildTracker:
 
     def _note_tenure(self) -> None:
         self.learn(self.tenure)
-        self.on_change()
+        self.note_change()
 
     def learn(self, tenure: Tenure) -> None:
         """Note a tenure that is committed."""

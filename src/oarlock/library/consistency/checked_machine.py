@@ -61,11 +61,15 @@ _BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
 class CheckedMachine(metaclass=Slotted):
     """A state machine wrapper that records checksums of command results, and verifies them on replay.
 
+    A member passes all of the callbacks. Their defaults are for tools, which run without a cluster.
+
     Args:
         data_dir: The data directory, which is read when the first entry is applied. None: nothing is stored.
         halted: Returns why the member has halted, or None. A halted member's state goes into no snapshot.
         is_suspect: Returns whether the state may be wrong. A snapshot could then carry it to a majority.
         build: The member's build, or "". None is for tools, which rerun the commands of any build.
+        age_of: Returns how many seconds ago a command was appended, or None if the member cannot tell.
+        is_founding: See `BuildTracker`.
 
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
@@ -75,9 +79,8 @@ class CheckedMachine(metaclass=Slotted):
         archive: Takes the checksum files that a snapshot covers, once the data directory is open.
         recorded_until: Returns the last index with a recorded result, or None if nothing is recorded. The
             simulator, which has no checksum files, replaces it.
-        age_of: Returns how many seconds ago a command was appended, or None if the member cannot tell.
-        before_batch: Can delay or refuse a batch of a database, before any of its entries is applied.
-        on_applied: Gets the first index of each batch that was applied, and the checksums of its results.
+        before_batch: Each can delay or refuse a batch of a database, before any of its entries is applied.
+        on_applied: Called with the first index of each applied batch, and the checksums of its results.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
         captures: Captures a large state in the background, once the member runs.
@@ -96,12 +99,16 @@ class CheckedMachine(metaclass=Slotted):
         halted: Callable[[], OarlockError | None] = lambda: None,
         is_suspect: Callable[[], bool] = lambda: False,
         build: str | None = None,
+        age_of: Callable[[Command], float | None] = lambda command: None,
+        is_founding: Callable[[], bool] = lambda: False,
     ) -> None:
         self.adapter = adapter
         survey = survey_code(adapter)
         identity = identify_build(build or "", adapter, survey)
         self.code, self.bytecode = survey.code, survey.bytecode ^ identity.shared_by_hosts
-        self.tracker = BuildTracker(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
+        self.tracker = BuildTracker(
+            adapter, identity, self._is_replay_unconfirmed, self._last_recorded, is_founding
+        )
         may_execute = (lambda index: True) if build is None else self.tracker.may_execute
         self._dispatcher = Dispatcher(adapter, may_execute)
         self.senders = SenderChecks(adapter, self.code, survey.bodies)
@@ -110,11 +117,11 @@ class CheckedMachine(metaclass=Slotted):
         self.archive: Archive | None = None
         self.recorded_until: Callable[[], int | None] = self._recorded_until
         self._fatal_from = 0
-        self.age_of: Callable[[Command], float | None] = lambda command: None
+        self._age_of = age_of
         self.halted = halted
         self._is_suspect = is_suspect
-        self.before_batch: Callable[[Sequence[Command]], Steps] | None = None
-        self.on_applied: Callable[[int, bytes], None] | None = None
+        self.before_batch: list[Callable[[Sequence[Command]], Steps]] = []
+        self.on_applied: list[Callable[[int, bytes], None]] = []
         self.closing = False
         self.captures: LargeCaptures | None = None
         self.new_logic: list[str] = []
@@ -129,7 +136,8 @@ class CheckedMachine(metaclass=Slotted):
         self.snapshots = Captures(adapter, veto=self._outside_state.check)
         self.replay = ReplayCheck(adapter, RecordedChecksums())
         self.omissions: Sequence[str] = ()
-        self._warn_later: Callable[[], None] = lambda: None
+        self._deferred_warning: tuple[Code, str] | None = None
+        """The arguments of a `_warn_of_edits` that waits for the feature level."""
         self._reported: set[str] = set()
         self._previous_sources = self._majority_sources = 0
         """The `Code.sources` that this member ran before, and that a majority of the members runs."""
@@ -248,14 +256,15 @@ class CheckedMachine(metaclass=Slotted):
 
     def note_level(self) -> None:
         """Give the warnings that depend on the feature level, once that is known."""
-        self._warn_later()
+        if self._deferred_warning is not None:
+            self._warn_of_edits(*self._deferred_warning)
 
     def _warn_of_edits(self, other: Code, how: str) -> None:
         edited = self.code.edited(other)
         if not (edited and self.warns_of_edits and self.adapter.execution.replay_runs_code):
             return
         if self.adapter.execution.awaits_schema:
-            self._warn_later = partial(self._warn_of_edits, other, how)
+            self._deferred_warning = other, how
             return
         self.warns_of_edits = False
         names = ", ".join(f"{self.adapter.commands.label}.{name}" for name in edited[:NAMES_MAX])
@@ -316,12 +325,12 @@ class CheckedMachine(metaclass=Slotted):
     def _note_date(self, commands: Sequence[Command]) -> None:
         # The first record also stores this code, which the next start then takes for verified.
         if commands and self.files is not None and self.applied_index >= self.replay.last:
-            self.files.note_date(commands, time.time(), self.age_of(commands[-1]))
+            self.files.note_date(commands, time.time(), self._age_of(commands[-1]))
 
     def _steps(self, commands: Sequence[Command], applied_index: int) -> Steps:
         results: list[Any] = []
-        if self.before_batch is not None:
-            yield from self.before_batch(commands)
+        for check in self.before_batch:
+            yield from check(commands)
         while self.applied_index < applied_index:
             index = min(applied_index, self.applied_index + REMEMBERED, *self._stops)
             count = bisect_right(commands, index, key=lambda command: command.index)
@@ -539,8 +548,8 @@ class CheckedMachine(metaclass=Slotted):
             if self.files is not None:
                 self.files.note_epoch(first, self.adapter.extensions.epoch.number)
                 self.files.add_results(first, sums)
-            if self.on_applied is not None:
-                self.on_applied(first, sums)
+            for callback in self.on_applied:
+                callback(first, sums)
 
 
 def _owner(data_dir: Path) -> int:

@@ -77,7 +77,7 @@ class Deployment:
         self._in_force, self._has_tested = Build(""), False
         self._refetched_for: tuple[str, int] | None = None
         """The build that was in force when this member last asked for a snapshot because it had no state."""
-        self._tracker.on_change = self._on_news
+        self._tracker.on_change.append(self._on_news)
         self._on_news()
         if self._tracker.own.name and self._runtime.configuration.ids == (self._runtime.node_id,):
             self._roster.update()
@@ -112,12 +112,14 @@ class Deployment:
             self._readiness.obstacle,
             self.switch.awaits_first_build,
         )
-        if self._machine.captures is not None:
-            self._machine.captures.is_urgent = lambda: roster.stored_index < self._tracker.due
         subscribe(runtime, Segment, self._tunnels.receive)
         subscribe(runtime, Acceptance, self._log_acceptance)
         runtime.startup.require_for_health(Step.BUILD, self._health_problem)
         roster.update()
+
+    def awaits_snapshot(self) -> bool:
+        """Whether all commands of the cluster wait for this member's snapshot."""
+        return self._is_active.is_set() and self._roster.stored_index < self._tracker.due
 
     def _send_segment(self, member: NodeId, segment: Segment) -> None:
         if member == self._runtime.node_id:

@@ -67,7 +67,7 @@ class Switch:
 
     async def _submit(self, command: bytes) -> None:
         await self._frontend.features.log_step(command, _PROPOSAL_SECONDS)
-        self._tracker.on_change()
+        self._tracker.note_change()
 
     async def _adopt_builds(self) -> None:
         if not self._frontend.is_prepared or self._tracker.is_premature:
@@ -107,7 +107,7 @@ class Switch:
             self._tracker.failed_upgrade = str(error)
             build = describe(self._tracker.own.name)
             _log.error("the upgrade of %s was undone: %s", build, error, exc_info=error.__cause__)
-        self._tracker.on_change()
+        self._tracker.note_change()
 
     async def before_upgrade(self, timeout: float) -> None:
         """Return once an operator's request for this member's version may go on. Raises `WrongVersion`."""

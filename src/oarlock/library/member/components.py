@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -31,7 +32,10 @@ from oarlock.library.versions.rollout import Rollout
 from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.runtime.runtime import Runtime
-from oarlock.runtime.status import BackupStatus, MachineStatus
+from oarlock.runtime.status import MachineStatus
+
+if TYPE_CHECKING:
+    from oarlock.library.backup.schedule import BackupSchedule
 
 
 class Components:
@@ -86,10 +90,17 @@ class Components:
         self._has_worker = has_worker
         self._variables = variables or CallerVariables()
         self._runtime: Runtime | None = None
+        self._features: Features | None = None
         self.machine = CheckedMachine(
-            adapter, data_dir, halted=self._halted, is_suspect=self._is_suspect, build=build
+            adapter,
+            data_dir,
+            halted=self._halted,
+            is_suspect=self._is_suspect,
+            build=build,
+            age_of=self._age_of,
+            is_founding=self._is_founding,
         )
-        self.backup_status: Callable[[], BackupStatus | None] = lambda: None
+        self._backups: BackupSchedule | None = None
         self.service: RemoteService | None = None
         self.wall_clock: Callable[[], float] = time.time
         self.compares_clocks = True
@@ -100,6 +111,17 @@ class Components:
 
     def _halted(self) -> OarlockError | None:
         return self._runtime.halted if self._runtime is not None and self._runtime.is_faulty else None
+
+    def _age_of(self, command: Command) -> float | None:
+        """Return the seconds since a command was appended. Only the leader that appended it knows them."""
+        runtime = self._runtime
+        if runtime is None or runtime.raft.leading is None or runtime.raft.term != command.term:
+            return None
+        return (runtime.cluster_time - command.time) / 1000
+
+    def _is_founding(self) -> bool:
+        features = self._features
+        return features is not None and not self.frontend.is_prepared and features.needs_first_version()
 
     async def start(
         self,
@@ -123,8 +145,14 @@ class Components:
         """
         self._runtime, machine, adapter = runtime, self.machine, self.machine.adapter
         self.tasks = tasks = Tasks(runtime, parts)
-        machine.age_of = partial(_age_of, runtime)
-        machine.captures = LargeCaptures(runtime, adapter, may_fork=self._may_fork, cpu_time=self._cpu_time)
+        machine.captures = LargeCaptures(  # The machine is older than the runtime.
+            runtime,
+            adapter,
+            may_fork=self._may_fork,
+            cpu_time=self._cpu_time,
+            is_urgent=lambda: self.builds.awaits_snapshot(),
+            unproposed=lambda: self.frontend.admission.waiting_calls(),
+        )
         parts.push_async_callback(machine.captures.close)
         send_snapshots_to_new_members(runtime.raft, machine)
         trusted = asyncio.Event()
@@ -152,8 +180,7 @@ class Components:
         self.frontend = frontend = Frontend(
             runtime, adapter, rollout, trusted, features, peers, self._variables
         )
-        machine.tracker.is_founding = lambda: not frontend.is_prepared and features.needs_first_version()
-        machine.captures.unproposed = frontend.admission.waiting_calls
+        self._features = features
         self.safeguards = safeguards = Safeguards(
             runtime,
             machine,
@@ -186,6 +213,11 @@ class Components:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
             tasks.spawn(self.service.run)
 
+    def start_backups(self, schedule: BackupSchedule) -> None:
+        """Run the scheduled backups, and report them in the status. Call it after `start`."""
+        self._backups = schedule
+        self.tasks.spawn(schedule.run)
+
     def _status(self, runtime: Runtime) -> MachineStatus:
         name, seconds = ("", 0.0) if runtime.sequencer is None else runtime.sequencer.long_command()
         status = self.safeguards.status()
@@ -193,16 +225,9 @@ class Components:
             status,
             warnings=(*status.warnings, *self._timers.findings(), *self.time_of_day.findings()),
             build=self.builds.status(),
-            backups=self.backup_status(),
+            backups=None if self._backups is None else self._backups.status(),
             timers=self._timers.lateness(),
             database_bytes=self.machine.adapter.backend.database_bytes,
             long_command=name,
             long_command_seconds=seconds,
         )
-
-
-def _age_of(runtime: Runtime, command: Command) -> float | None:
-    """Return the seconds since a command was appended. Only the leader that has appended it knows them."""
-    if runtime.raft.leading is None or runtime.raft.term != command.term:
-        return None
-    return (runtime.cluster_time - command.time) / 1000

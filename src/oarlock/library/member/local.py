@@ -210,8 +210,7 @@ class LocalAccess(MemberAccess):
                 parts.push_async_callback(schedule.before_stop)
             parts.push_async_callback(components.builds.before_stop)
             if schedule is not None:
-                components.backup_status = schedule.status
-                components.tasks.spawn(schedule.run)
+                components.start_backups(schedule)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime
             self._parts = parts.pop_all()
@@ -230,7 +229,7 @@ class LocalAccess(MemberAccess):
         )
         parts.callback(components.machine.close)
         if (tracker := components.machine.tracker).own.is_automatic:
-            tracker.on_outdated = OutdatedState(self._machine).note
+            tracker.on_outdated.append(OutdatedState(self._machine).note)
             parts.callback(tracker.note_outdated, False)
         try:
             return await assembly.start(

@@ -60,7 +60,7 @@ class SqliteVersions:
         if self._backend.statement_log is not None:
             self._statements = cast("SqliteLog", self._backend.statement_log)
             subscribe(runtime, CodeReport, self._receive)
-            machine.before_batch = self._check_batch
+            machine.before_batch.append(self._check_batch)
             if runtime.raft.log.last_index > machine.applied_index:
                 machine.at(runtime.raft.log.last_index, self._check_replay)
             else:
