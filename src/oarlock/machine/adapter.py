@@ -31,13 +31,14 @@ from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.execution.causes import Causes
 from oarlock.machine.execution.databases_of_0_7 import DatabaseOnEveryMember
+from oarlock.machine.execution.failures import skip_advice
 from oarlock.machine.execution.on_every_member import OnEveryMember
 from oarlock.machine.execution.on_leader.applying import OnLeader
 from oarlock.machine.execution.on_leader.executor import Executor
 from oarlock.machine.execution.ports import Execution
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.levels import Since
-from oarlock.machine.loans import Loans
+from oarlock.machine.loans import Loans, current_loans
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, Command, InThread, Machine
 from oarlock.machine.recent_commands import CommandRecord, RecentCommands
@@ -47,8 +48,20 @@ from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.values.battery_aliases import check_battery_aliases
 from oarlock.machine.values.calls import Call
 from oarlock.machine.values.usual_calls import UsualCalls
-from oarlock.machine.versions import BUILT_IN, SWITCH, ClusterVersion, NewerVersion, current_version
+from oarlock.machine.versions import (
+    BUILT_IN,
+    SWITCH,
+    ClusterVersion,
+    NewerVersion,
+    current_version,
+    with_version,
+)
 from oarlock.slots import Slotted
+
+type _ApplyBatch = Callable[[Sequence[Command], list[Any]], None]
+
+_NO_BATCH: tuple[Sequence[Command], Sequence[Any], int] = (), (), 0
+"""A batch has its commands, the list that gets their results, and the number of earlier results in it."""
 
 
 class MachineAdapter(metaclass=Slotted):
@@ -66,6 +79,9 @@ class MachineAdapter(metaclass=Slotted):
     If the application's code cannot execute an entry, `apply` raises `IncompatibleCode` instead of skipping
     the entry. After `IncompatibleCode`, the state is undefined until a snapshot is installed.
 
+    Other modules read the attributes, but only the adapter assigns them. The one exception is
+    `OnEveryMember.apply`, which inlines `note_run`.
+
     Attributes:
         applied_index: The index of the last entry that the state includes.
         backend: Holds the state.
@@ -82,7 +98,7 @@ class MachineAdapter(metaclass=Slotted):
         on_tenure: A callback that receives the previous tenure and the index, whenever a tenure begins.
         recent: The latest commands and their results, while this member has listeners.
         context: The context variables of commands and snapshots.
-        running: The command that is being applied.
+        sessions: The client sessions, and the cluster time.
         parts: The state machines that are attributes of `machine`.
         inside: Whether a method of the state machine is running. Only the state machine's own methods may
             call commands directly.
@@ -122,12 +138,12 @@ class MachineAdapter(metaclass=Slotted):
         self.on_tenure: Callable[[Tenure, int], None] = lambda before, index: None
         self.recent: RecentCommands | None = None
         self.context = FixedContext(type(backend.machine))
-        self.running: Command | None = None
+        self._batch = _NO_BATCH
         self._declared = self.commands.declared
         self._usual_calls = _usual_calls_of(self.commands, backend)
         self.cluster_version = ClusterVersion()
         self.loans = Loans(lambda: self.extensions.level >= Since.LOANS)
-        self._sessions = Sessions()
+        self.sessions = Sessions()
         self.fingerprints = Fingerprints()
         self.causes = Causes([backend.machine, *self.parts])
         # These two serve tools, which run any build. A member has its own, with its guards.
@@ -154,8 +170,10 @@ class MachineAdapter(metaclass=Slotted):
         return isinstance(self.execution, OnLeader)
 
     @property
-    def sessions(self) -> Sessions:
-        return self._sessions
+    def running(self) -> Command | None:
+        """The command that is being applied: the first of its batch without a result. For any thread."""
+        commands, results, earlier = self._batch
+        return commands[max(0, min(len(results) - earlier, len(commands) - 1))] if commands else None
 
     @property
     def is_unused(self) -> bool:
@@ -190,21 +208,21 @@ class MachineAdapter(metaclass=Slotted):
     @property
     def time(self) -> float:
         """The cluster time of the last applied command, in seconds."""
-        return self._sessions.now / 1000
+        return self.sessions.now / 1000
 
     @property
     def session_count(self) -> int:
-        return len(self._sessions)
+        return len(self.sessions)
 
     def has_session(self, id_: int) -> bool:
-        return id_ in self._sessions
+        return id_ in self.sessions
 
     def is_session_aging(self, id_: int) -> bool:
-        return self._sessions.is_aging(id_)
+        return self.sessions.is_aging(id_)
 
     def has_outcome(self, session: int, serial: int) -> bool:
         """Whether a session's command has been applied, and its outcome is still cached."""
-        return self._sessions.outcome(session, serial) is not None
+        return self.sessions.outcome(session, serial) is not None
 
     def cached_result(self, call: Call) -> bytes | None:
         """Return or raise what a logged retry of a command would; None if no outcome is cached for it."""
@@ -229,11 +247,19 @@ class MachineAdapter(metaclass=Slotted):
         return kept | {LIVE: 1} if self.backend.is_derived and not self.snapshots_enabled else kept
 
     def record_commands(self) -> RecentCommands:
-        """Keep the successful commands in `recent`, until that is set to None."""
+        """Keep the successful commands in `recent`, until `stop_recording`."""
         if self.recent is None:
             ran = (index for name, index in self.last_run.items() if not name.startswith(BUILT_IN))
             self.recent = RecentCommands(self.extensions.epoch.number + max([self.replaced_at, *ran]))
         return self.recent
+
+    def stop_recording(self) -> None:
+        """Undo `record_commands`, and free the memory."""
+        self.recent = None
+
+    def settle_additions(self) -> None:
+        """Note that the names in `added` can no longer explain a difference between members."""
+        self.added = frozenset()
 
     def close(self) -> None:
         self.backend.close()
@@ -249,6 +275,48 @@ class MachineAdapter(metaclass=Slotted):
     def unguard(self) -> None:
         """Allow direct calls to the state machine's commands again."""
         allow_direct_calls(self)
+
+    # ---- For the dispatcher, the executions and the captures
+
+    def run_batch(self, apply: _ApplyBatch, commands: Sequence[Command], results: list[Any]) -> None:
+        """Call a function that appends the result of each command, and so may run the state machine."""
+        self.inside, self._batch = True, (commands, results, len(results))
+        before, lending = current_version.set(self.cluster_version), current_loans.set(self.loans)
+        try:
+            apply(commands, results)
+        except MemoryError as error:
+            # A result that is too large to encode stops every member, and again after each restart.
+            if (
+                (running := self.running)
+                and self.execution.replay_runs_code
+                and not hasattr(error, "__notes__")
+            ):
+                error.add_note(
+                    f"This member ran out of memory at the command at index {running.index}, or for its "
+                    f"result. {skip_advice(running)}"
+                )
+            raise
+        finally:
+            self.inside, self._batch = False, _NO_BATCH
+            current_loans.reset(lending)
+            current_version.reset(before)
+
+    def note_run(self, name: str, index: int) -> None:
+        """Note that the entry at an index changes the state, as the command with this name."""
+        self.last_run[name] = self.changed_at = index
+
+    def reach(self, index: int) -> None:
+        """Note that all entries up to an index have been applied. 0 leaves `applied_index` as it is."""
+        self.applied_index = index or self.applied_index
+        self.fingerprints.reach(index)
+
+    def as_machine[T](self, method: Callable[[], T]) -> T:
+        """Run the state machine's `snapshot` or `restore` method, with direct calls to commands allowed."""
+        inside, self.inside = self.inside, True
+        try:
+            return cast("T", self.context.run(with_version, self.cluster_version, method))
+        finally:
+            self.inside = inside
 
     # ---- Snapshots
 
@@ -267,7 +335,7 @@ class MachineAdapter(metaclass=Slotted):
 
     def state(self) -> Any:
         """Return the result of a `StateMachine`'s `snapshot`."""
-        return self._captures.as_machine(cast(ObjectBackend, self.backend).methods.snapshot)
+        return self.as_machine(cast(ObjectBackend, self.backend).methods.snapshot)
 
     @cached_property
     def schema(self) -> ClassSchema:
@@ -323,13 +391,11 @@ class MachineAdapter(metaclass=Slotted):
     def install(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         """Replace the state. Raises `StorageError`, which is fatal, if `restore` fails."""
         self.cluster_version.number = prepared.version
-        self._captures.as_machine(
-            lambda: self.backend.install(prepared, applied_index, used=bool(self.applied_index))
-        )
+        self.as_machine(lambda: self.backend.install(prepared, applied_index, used=bool(self.applied_index)))
         self._replace(prepared, applied_index)
 
     def _replace(self, prepared: DecodedSnapshot, applied_index: int) -> None:
-        self._sessions, self.added = prepared.sessions, prepared.added
+        self.sessions, self.added = prepared.sessions, prepared.added
         self.context.reset(prepared.decimal)
         self.fingerprints.restart(applied_index)
         self.applied_index = self.replaced_at = self.changed_at = applied_index
@@ -345,7 +411,7 @@ class MachineAdapter(metaclass=Slotted):
     def reset(self) -> None:
         """Reset to the initial state, for a member that restarts with an empty log."""
         self.cluster_version.number = 1
-        self._captures.as_machine(self.backend.reset)
+        self.as_machine(self.backend.reset)
         self._replace(DecodedSnapshot(Sessions(), None), 0)
         self.last_run.clear()
 
@@ -367,7 +433,7 @@ class MachineAdapter(metaclass=Slotted):
 
     def record_of(self, index: int, call: bytes, result: bytes) -> CommandRecord:
         index, level = self.extensions.epoch.number + index, self.extensions.level
-        return CommandRecord(index, call, result, self._sessions.now, self.version, level)
+        return CommandRecord(index, call, result, self.sessions.now, self.version, level)
 
     async def rehearse_upgrades(self, in_thread: InThread) -> None:
         """Run the pending upgrades without an entry: see `Execution.rehearse`."""
@@ -389,7 +455,7 @@ class MachineAdapter(metaclass=Slotted):
 
     def _end_sessions(self) -> None:
         """End the sessions of an earlier epoch, whose cached outcomes are incomplete."""
-        self._sessions.close_all()
+        self.sessions.close_all()
         self.replaced_at = self.changed_at
         self._restart_recording("the cluster was restored or recovered")
 

@@ -10,7 +10,6 @@ from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
 from oarlock.machine.snapshots.census import Stepwise, finish
 from oarlock.machine.snapshots.state_sums import Checkable
-from oarlock.machine.versions import with_version
 
 if TYPE_CHECKING:
     from oarlock.machine.adapter import MachineAdapter
@@ -33,9 +32,9 @@ class Captures:
         self._check_snapshots_enabled()
         adapter, backend = self._adapter, self._adapter.backend
         if isinstance(backend, ObjectBackend):
-            return self.as_machine(lambda: finish(self._object_steps(backend, whole)))
+            return adapter.as_machine(lambda: finish(self._object_steps(backend, whole)))
         decimal = adapter.context.changed_decimal()
-        return self.as_machine(
+        return adapter.as_machine(
             lambda: backend.capture(adapter.sessions, adapter.version, adapter.extensions, whole, decimal)
         )
 
@@ -50,7 +49,8 @@ class Captures:
         return _unless(self._veto(), steps)
 
     def state(self) -> Checkable | None:
-        return self.as_machine(lambda: self._adapter.backend.capture_state(self._adapter.extensions.level))
+        adapter = self._adapter
+        return adapter.as_machine(lambda: adapter.backend.capture_state(adapter.extensions.level))
 
     def state_steps(self) -> Stepwise[Checkable | None]:
         backend = cast(ObjectBackend, self._adapter.backend)
@@ -66,19 +66,10 @@ class Captures:
         with closing(steps):
             while True:
                 try:
-                    self.as_machine(steps.__next__)
+                    self._adapter.as_machine(steps.__next__)
                 except StopIteration as done:
                     return cast("T", done.value)
                 yield
-
-    def as_machine[T](self, method: Callable[[], T]) -> T:
-        """Run the state machine's `snapshot` or `restore` method, with direct calls to commands allowed."""
-        adapter = self._adapter
-        inside, adapter.inside = adapter.inside, True
-        try:
-            return cast("T", adapter.context.run(with_version, adapter.cluster_version, method))
-        finally:
-            adapter.inside = inside
 
 
 def _unless[T](objection: Callable[[], str], steps: Stepwise[T]) -> Stepwise[T]:

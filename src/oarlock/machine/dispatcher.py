@@ -27,14 +27,13 @@ from oarlock.machine.built_in.sessions import (
 )
 from oarlock.machine.built_in.tenure import BEGIN_TENURE, decode_tenure, runs_application
 from oarlock.machine.clock import CommandClock
-from oarlock.machine.execution.failures import incompatible, skip_advice
+from oarlock.machine.execution.failures import incompatible
 from oarlock.machine.execution.ports import Execution
 from oarlock.machine.levels import Since
-from oarlock.machine.loans import current_loans
 from oarlock.machine.ports import Command
 from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.machine.values.calls import Call, decode_call
-from oarlock.machine.versions import SWITCH, current_version
+from oarlock.machine.versions import SWITCH
 
 if TYPE_CHECKING:
     from oarlock.machine.adapter import MachineAdapter
@@ -68,11 +67,10 @@ class Dispatcher:
         while level != adapter.extensions.level:
             level, rest = adapter.extensions.level, commands[len(results) :] if results else commands
             if level < Since.FIXED_CONTEXT:  # compat-data: 0.3, whose entries ran in the event loop's context
-                self._apply_batch(rest, results)
+                adapter.run_batch(self._apply_batch, rest, results)
             else:
-                adapter.context.of_commands.run(self._apply_batch, rest, results)
-        adapter.applied_index = applied_index or adapter.applied_index
-        adapter.fingerprints.reach(applied_index)
+                adapter.context.of_commands.run(adapter.run_batch, self._apply_batch, rest, results)
+        adapter.reach(applied_index)
         # The traceback of a failure leads to the frames that hold `results`, which would close a cycle. For
         # the same reason, the copy has no name here.
         try:
@@ -82,26 +80,10 @@ class Dispatcher:
 
     def _apply_batch(self, commands: Sequence[Command], results: list[Any]) -> None:
         adapter = self._adapter
-        adapter.inside = True
-        before, lending = current_version.set(adapter.cluster_version), current_loans.set(adapter.loans)
-        try:
-            with self._clock:
-                self._clock.milliseconds = adapter.sessions.now
-                adapter.execution.apply(self, commands, results)
-            adapter.extensions.cleanup.run()
-        except MemoryError as error:
-            # A result that is too large to encode stops every member, and again after each restart.
-            if adapter.running and adapter.execution.replay_runs_code and not hasattr(error, "__notes__"):
-                error.add_note(
-                    f"This member ran out of memory at the command at index {adapter.running.index}, or for "
-                    f"its result. {skip_advice(adapter.running)}"
-                )
-            raise
-        finally:
-            adapter.inside = False
-            adapter.running = None
-            current_loans.reset(lending)
-            current_version.reset(before)
+        with self._clock:
+            self._clock.milliseconds = adapter.sessions.now
+            adapter.execution.apply(self, commands, results)
+        adapter.extensions.cleanup.run()
 
     def advance(self, command: Command) -> None:
         """Set the clock to a command's timestamp, and delete the keys whose TTL has expired by then.
@@ -112,7 +94,7 @@ class Dispatcher:
         adapter.sessions.advance(command.time)
         self._clock.milliseconds = command.time
         for prefix, arguments in adapter.extensions.expire(command.time / 1000):
-            adapter.last_run[f"{prefix}expire"] = adapter.changed_at = command.index
+            adapter.note_run(f"{prefix}expire", command.index)
             if adapter.on_change is not None:
                 adapter.on_change(f"{prefix}expire", arguments)
 

@@ -53,7 +53,7 @@ async def test_a_client_has_the_calls_of_a_replica(members: Members, setup: Setu
         with pytest.raises(oarlock.UsageError, match="in the member's process"):
             len(client.machine.hits)
     if setup.has_local_state:
-        assert len(replica._adapter._sessions) == 0
+        assert len(replica._adapter.sessions) == 0
     with pytest.raises(oarlock.Stopped):
         await client.query(Office.total)
 

@@ -95,10 +95,10 @@ async def test_many_threads_share_a_few_sessions_which_end_with_the_client(membe
             return sorted(threads.map(lambda _: add(client), range(320)))
 
     assert await asyncio.to_thread(work) == list(range(1, 321))
-    assert 1 < len(member._adapter._sessions) <= pool.LANES_MAX + 1
+    assert 1 < len(member._adapter.sessions) <= pool.LANES_MAX + 1
     assert 64 * (pool.LANES_MAX + 1) < listener.SESSIONS_PER_HOST_MAX
     await asyncio.to_thread(client.close)
-    assert len(member._adapter._sessions) == 0
+    assert len(member._adapter.sessions) == 0
 
 
 @pytest.mark.slow
@@ -247,7 +247,7 @@ async def test_idle_lanes_are_closed_but_the_first_stays_ready(members, connect,
     first, second = lanes._lanes[:2]
     session, confirmed_at = first.session, first.confirmed_at
     monkeypatch.setattr(pool, "_IDLE_SECONDS", 0.0)
-    await until(lambda: len(member._adapter._sessions) == 1 and first.confirmed_at > confirmed_at)
+    await until(lambda: len(member._adapter.sessions) == 1 and first.confirmed_at > confirmed_at)
     assert (first.session, second.session, second.channel) == (session, None, None)
 
     await until(lambda: lanes._take(0, pool._Turn(-1e18)))  # Its caller has never given it back.

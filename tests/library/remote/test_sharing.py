@@ -37,9 +37,9 @@ async def test_overlapping_loops_share_one_connection_and_session(members):
             return await client.part(client.machine.hits).submit(Counter.add, "a")
 
     results = await asyncio.gather(*(asyncio.to_thread(asyncio.run, view()) for _ in range(10)))
-    assert (sorted(results), len(replica._adapter._sessions)) == (list(range(2, 21, 2)), 2)
+    assert (sorted(results), len(replica._adapter.sessions)) == (list(range(2, 21, 2)), 2)
     await asyncio.to_thread(asyncio.run, client.close())
-    assert len(replica._adapter._sessions) == 1
+    assert len(replica._adapter.sessions) == 1
 
 
 async def test_a_repeated_serial_with_another_command_is_refused_even_after_a_restart(members):
@@ -68,7 +68,7 @@ async def test_a_dropped_client_closes_its_session_and_socket(members, blocking)
     del client
 
     async def closed():
-        return not (link.is_connected or len(replica._adapter._sessions))
+        return not (link.is_connected or len(replica._adapter.sessions))
 
     await eventually(closed)
 
@@ -102,7 +102,7 @@ async def test_a_session_that_a_finished_loop_has_left_open_expires(members):
 
     async def expired():
         await replica.submit(Office.spend, "a", 0)
-        return not (len(replica._adapter._sessions) or client._sessions)
+        return not (len(replica._adapter.sessions) or client._sessions)
 
     await eventually(expired)
 

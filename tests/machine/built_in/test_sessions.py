@@ -199,7 +199,7 @@ def test_every_command_removes_expired_sessions(member: Member) -> None:
     member.open(10)
     member.time = 11
     member.apply(call(Ledger.note, "x"))
-    assert len(member.adapter._sessions) == 0
+    assert len(member.adapter.sessions) == 0
 
 
 def test_a_decreasing_time_is_ignored(member: Member) -> None:
@@ -264,13 +264,13 @@ def test_the_size_of_all_results_is_limited(member: Member, monkeypatch: pytest.
     for serial in range(3, 300):
         for id_ in ids:
             member.note(id_, serial)
-    assert member.adapter._sessions.size < 2 * 10_000 + 2000
+    assert member.adapter.sessions.size < 2 * 10_000 + 2000
     assert any(isinstance(member.note(id_, 300), SessionExpired) for id_ in ids)
-    kept = [one.size for one in member.adapter._sessions._sessions.values()]
-    assert member.adapter._sessions.size == sum(kept) == member.restored().adapter._sessions.size
+    kept = [one.size for one in member.adapter.sessions._sessions.values()]
+    assert member.adapter.sessions.size == sum(kept) == member.restored().adapter.sessions.size
     member.time += 10_000
     member.open()
-    assert member.adapter._sessions.size == 0
+    assert member.adapter.sessions.size == 0
 
 
 def test_the_text_of_an_exception_does_not_affect_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -287,14 +287,14 @@ def test_the_text_of_an_exception_does_not_affect_the_state(monkeypatch: pytest.
             ]
         )
     assert results[0] == results[1] == [CommandFailed] * 5 + [Refused] * 3
-    assert members[0].adapter._sessions.size == members[1].adapter._sessions.size
+    assert members[0].adapter.sessions.size == members[1].adapter.sessions.size
     assert len(str(members[1].apply(call(Ledger.refuse, text, session=1, serial=1, lowest=1)))) == 500
 
 
 def test_closed_sessions_use_no_memory(member: Member) -> None:
     for _ in range(2000):
         member.apply(encode_close(member.open(100_000)))
-    assert len(member.adapter._sessions._due) <= 101
+    assert len(member.adapter.sessions._due) <= 101
 
 
 @pytest.mark.parametrize("timeout", [0, -1, sessions.TIMEOUT_MAX_MS + 1, 1.5, "1", None, True])
@@ -417,9 +417,9 @@ def test_sessions_behave_like_a_simple_model_for_random_commands(
     one, other = members
     assert one.ledger.notes == other.ledger.notes == model.executed
     assert len(set(model.executed)) == len(model.executed)
-    assert one.adapter._sessions.records() == other.adapter._sessions.records()
-    assert one.adapter._sessions.now == other.adapter._sessions.now
-    assert [record.id for record in one.adapter._sessions.records()] == sorted(model.sessions)
+    assert one.adapter.sessions.records() == other.adapter.sessions.records()
+    assert one.adapter.sessions.now == other.adapter.sessions.now
+    assert [record.id for record in one.adapter.sessions.records()] == sorted(model.sessions)
 
 
 @pytest.mark.slow

@@ -605,7 +605,8 @@ class ReplicaCheck:
 
     def _end_rollout(self) -> None:
         """Note that the latest deployment cannot explain a later difference."""
-        self._machine.added, self._checked.new_logic = frozenset(), []
+        self._machine.settle_additions()
+        self._checked.new_logic = []
 
     def _replace_from(self, sources: list[NodeId], *, adopts: bool) -> None:
         """Hold queries back, and have `run` replace this member's state."""

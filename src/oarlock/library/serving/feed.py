@@ -44,7 +44,7 @@ class CommandFeed:
         """Stop recording, and free the memory."""
         if self._timer is not None:
             self._timer.cancel()
-        self._machine.recent = None
+        self._machine.stop_recording()
 
     async def read(self, after: int, timeout: float) -> CommandBatch:
         """Wait for the commands after an index. Raises `Stopped`."""

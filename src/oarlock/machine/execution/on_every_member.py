@@ -63,7 +63,6 @@ class OnEveryMember:
         loans, tenure, parts = adapter.loans, adapter.extensions.tenure, adapter.commands.original_parts
         decode_usual, unpacked = self._usual_decoder(dispatcher, commands), None
         for command in commands:
-            adapter.running = command
             if command.time > sessions.now:
                 dispatcher.advance(command)  # before decoding, because a model's validator may read the clock
             request, level = command.request, adapter.extensions.level
@@ -80,7 +79,7 @@ class OnEveryMember:
                 name, method, spec = unpacked = target
                 if spec.keywords:
                     method = spec.by_position(method)
-            last_run[name] = adapter.changed_at = index = command.index
+            last_run[name] = adapter.changed_at = index = command.index  # `note_run`, without a call
             loans.direct = spec.is_built_in
             try:
                 result = method(*arguments)
@@ -131,7 +130,7 @@ class OnEveryMember:
         is_own = not name.startswith(BUILT_IN)
         if is_own and (stage := adapter.backend.stage) is not None:
             stage(command, arguments)
-        adapter.last_run[name] = adapter.changed_at = index
+        adapter.note_run(name, index)
         adapter.loans.direct = spec.is_built_in
         parts = adapter.commands.original_parts
         try:
@@ -229,7 +228,7 @@ class OnEveryMember:
         if self.is_rehearsing:
             return before
         if wanted > before:  # even without an upgrade, because `snapshot` may depend on the version
-            adapter.last_run[SWITCH] = adapter.changed_at = command.index
+            adapter.note_run(SWITCH, command.index)
         adapter.cluster_version.number = max(before, wanted)
         if adapter.on_change is not None:
             adapter.on_change("", ())

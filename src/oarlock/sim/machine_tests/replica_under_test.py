@@ -117,13 +117,13 @@ class ReplicaUnderTest(WithAbilities):
             self.machine = make()
         self.adapter = MachineAdapter(self.machine)
         self._database = database = database_of(self.adapter)
+        self.executor: SeededExecutor | None = None
         if database is None:
             self.adapter.extensions.enable(LEVEL)  # as in a new cluster
         else:
             vary_row_order(database, number)
             apply_schema(self.adapter, schema)
-            self.adapter.executor = SeededExecutor(self.adapter, database.statement_log, self.environment)
-        self.executor = self.adapter.executor
+            self.executor = SeededExecutor(self.adapter, database.statement_log, self.environment)
 
     def abilities(self) -> Abilities:
         plain = Abilities.of_plain(self)

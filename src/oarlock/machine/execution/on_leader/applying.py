@@ -75,7 +75,6 @@ class OnLeader:
         adapter = self._adapter
         sessions, level = adapter.sessions, adapter.extensions.level
         for command in commands:
-            adapter.running = command
             if command.time > sessions.now:
                 dispatcher.advance(command)
             results.append(self.apply_entry(dispatcher, self, command))
@@ -126,7 +125,7 @@ class OnLeader:
             adapter.cluster_version.number = number_in(call)
         else:
             return adapter.version
-        adapter.last_run[call.name] = adapter.changed_at = command.index
+        adapter.note_run(call.name, command.index)
         if adapter.on_change is not None:
             adapter.on_change("", ())
         return adapter.version
@@ -135,7 +134,7 @@ class OnLeader:
         adapter, result = self._adapter, self._log.replay(entry, command.index)
         own = adapter.commands.by_name.get(call.name)
         name = call.name if own is None else own.name
-        adapter.last_run[name] = adapter.changed_at = command.index
+        adapter.note_run(name, command.index)
         self._executor.logged_seconds += entry.microseconds / 1e6
         adapter.fingerprints.add(command.index, name, None)
         called = (call.original or checksum_of(call)) if call.session else 0
