@@ -71,7 +71,7 @@ def test_the_clock_is_set_before_the_arguments_of_a_command_are_decoded(observed
     data = encode_decoded(Call(call.name, call.arguments))  # without `defaults`, so that it can be inlined
     adapter = MachineAdapter(Market())
     if observed:
-        adapter.on_change = lambda name, arguments: None
+        adapter.watch(lambda name, arguments: None)
     VALIDATED_AT.clear()
     adapter.apply([Command(index, 1, data, request=True, time=1000 * index) for index in (1, 2, 3)], 3)
     assert VALIDATED_AT == [1.0, 2.0, 3.0]

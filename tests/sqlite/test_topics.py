@@ -142,7 +142,7 @@ async def test_a_command_of_other_code_reruns_all_watches(cluster: Cluster) -> N
 )
 def test_only_a_call_that_the_class_can_read_has_topics(cls: Any, command: str, reported: Any) -> None:
     leader, follower, changes = Leader(cls()), Follower(Meter()), []
-    follower.follow(leader).adapter.on_change = lambda name, arguments: changes.append((name, [*arguments]))
+    follower.follow(leader).adapter.watch(lambda name, arguments: changes.append((name, [*arguments])))
     leader.submit(getattr(cls, command), "ann")
     follower.follow(leader)
     assert changes == [reported or ("any/command", [])]

@@ -14,7 +14,7 @@ command can affect. `context` fixes the context variables with which the applica
 a command go on changing what it has stored in a battery. `annotations` and `instructions` read a class's
 annotations and a function's bytecode. `direct_calls` and `fingerprints` detect bugs of the application, and
 `tracebacks` keeps failures from holding memory. `byte_commands` has what callers need of a `Machine`, and
-`lost_commands` how soon they retry.
+`lost_commands` how soon they retry. `observers` has what a member can hear from its adapter.
 """
 
 from typing import TYPE_CHECKING

@@ -39,6 +39,7 @@ from oarlock.machine.execution.ports import Execution
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.levels import Since
 from oarlock.machine.loans import Loans, current_loans
+from oarlock.machine.observers import FailureObserver, Watcher
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, Command, InThread, Machine
 from oarlock.machine.recent_commands import CommandRecord, RecentCommands
@@ -88,13 +89,7 @@ class MachineAdapter(metaclass=Slotted):
         machine: The `StateMachine` whose methods the log entries name.
         commands: The commands of `machine` and of its nested state machines.
         extensions: The built-in locks and the TTLs of keys.
-        on_change: A callback that receives the name and arguments of each executed command. When a snapshot
-            is installed or the version is switched, the callback receives "" as the name.
-        on_failure: A callback that receives the name, the index and the exception of each failed method,
-            unless its changes were undone.
-        on_undone: A callback that receives the name and the exception of each command that has failed on a
-            database. It runs in the command's thread.
-        on_failed_query: A callback that receives the exception of each failed query, in any thread.
+        watchers: Those that have subscribed with `watch`.
         on_tenure: A callback that receives the previous tenure and the index, whenever a tenure begins.
         recent: The latest commands and their results, while this member has listeners.
         context: The context variables of commands and snapshots.
@@ -131,10 +126,8 @@ class MachineAdapter(metaclass=Slotted):
         self.commands = CommandTable(self.machine, parts, type(backend.machine).__name__)
         self.extensions = self.commands.extensions
         self.extensions.on_epoch = self._end_sessions
-        self.on_change: Callable[[str, Sequence[Any]], None] | None = None
-        self.on_failure: Callable[[str, int, BaseException], None] | None = None
-        self.on_undone: Callable[[str, BaseException], None] = lambda name, error: None
-        self.on_failed_query: Callable[[BaseException], None] = lambda error: None
+        self.watchers: tuple[Watcher, ...] = ()
+        self._failures: FailureObserver | None = None
         self.on_tenure: Callable[[Tenure, int], None] = lambda before, index: None
         self.recent: RecentCommands | None = None
         self.context = FixedContext(type(backend.machine))
@@ -276,6 +269,36 @@ class MachineAdapter(metaclass=Slotted):
         """Allow direct calls to the state machine's commands again."""
         allow_direct_calls(self)
 
+    # ---- Observers
+
+    def watch(self, watcher: Watcher) -> None:
+        """Announce each change to a watcher. Idempotent. Commands are slower while there is one."""
+        if watcher not in self.watchers:
+            self.watchers += (watcher,)
+
+    def unwatch(self, watcher: Watcher) -> None:
+        self.watchers = tuple(each for each in self.watchers if each != watcher)
+
+    def announce(self, name: str, arguments: Sequence[Any]) -> None:
+        for watcher in self.watchers:
+            watcher(name, arguments)
+
+    def report_failures_to(self, observer: FailureObserver) -> None:
+        """Report the exceptions of the application's methods from now on, and to no earlier observer."""
+        self._failures = observer
+
+    def report_failed_command(self, name: str, index: int, error: BaseException) -> None:
+        if self._failures is not None:
+            self._failures.note_failed_command(name, index, error)
+
+    def report_undone_command(self, name: str, error: BaseException) -> None:
+        if self._failures is not None:
+            self._failures.note_undone_command(name, error)
+
+    def report_failed_query(self, error: BaseException) -> None:
+        if self._failures is not None:
+            self._failures.note_failed_query(error)
+
     # ---- For the dispatcher, the executions and the captures
 
     def run_batch(self, apply: _ApplyBatch, commands: Sequence[Command], results: list[Any]) -> None:
@@ -401,8 +424,7 @@ class MachineAdapter(metaclass=Slotted):
         self.applied_index = self.replaced_at = self.changed_at = applied_index
         self.extensions.install(prepared.extensions)
         self._restart_recording("this member has loaded a snapshot")
-        if self.on_change is not None:
-            self.on_change("", ())
+        self.announce("", ())
 
     def _restart_recording(self, why: str) -> None:
         if self.recent is not None:

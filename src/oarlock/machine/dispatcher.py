@@ -88,15 +88,14 @@ class Dispatcher:
     def advance(self, command: Command) -> None:
         """Set the clock to a command's timestamp, and delete the keys whose TTL has expired by then.
 
-        `on_change` reports each deletion as a command named `expire`.
+        Watchers get each deletion as a command named `expire`.
         """
         adapter = self._adapter
         adapter.sessions.advance(command.time)
         self._clock.milliseconds = command.time
         for prefix, arguments in adapter.extensions.expire(command.time / 1000):
             adapter.note_run(f"{prefix}expire", command.index)
-            if adapter.on_change is not None:
-                adapter.on_change(f"{prefix}expire", arguments)
+            adapter.announce(f"{prefix}expire", arguments)
 
     # ---- Entries that are calls
 

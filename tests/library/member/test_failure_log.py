@@ -119,7 +119,7 @@ async def test_repetitions_are_counted_instead_of_logged(
 ) -> None:
     logged = [len(await errors_of(bank.submit(Bank.transfer, "ann", str(n)), caplog)) for n in range(4)]
     assert logged == [1, 0, 0, 0]
-    log = bank._adapter.on_failure.__self__
+    log = bank._adapter._failures
     later = {place: until - failure_log.QUIET_SECONDS for place, until in log._quiet_until.items()}
     monkeypatch.setattr(log, "_quiet_until", later)
     [record] = await errors_of(bank.submit(Bank.transfer, "ann", "bbo"), caplog)

@@ -218,7 +218,7 @@ async def test_a_member_forgets_old_lists_but_not_their_waiters(client, members,
         await queues[7].put(7)
         assert items(await taking) == [7]
     await until(lambda: not waiting._groups)
-    assert members.running["a"]._adapter.on_change is None
+    assert members.running["a"]._adapter.watchers == ()
 
 
 @pytest.mark.parametrize(

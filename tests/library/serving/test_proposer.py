@@ -60,7 +60,7 @@ async def test_a_worker_of_another_member_is_woken_before_the_item_is_committed(
     worker = asyncio.create_task(take(members.connect("a")))
     await members.until_waiting(1)
     adapter, producer = members.running["a"]._adapter, members.connect("b")
-    adapter.on_change = None  # the commit wakes nobody
+    adapter.unwatch(*adapter.watchers)  # the commit wakes nobody
     await producer.part(producer.machine.jobs).submit(Queue.put, "x")
     assert await asyncio.wait_for(worker, PATIENCE) == "x"
 

@@ -94,7 +94,7 @@ class BugFinder:
 
 
 class FailureLog:
-    """Logs the unexpected exceptions of the methods that one member runs, in any thread.
+    """A `FailureObserver` that logs the unexpected exceptions of the methods that one member runs.
 
     Listeners get a `Gap` for each such command that was not undone.
 
@@ -112,11 +112,9 @@ class FailureLog:
 
     def attach(self) -> None:
         """Begin to receive the failures of the state machine."""
-        machine = self._machine
-        machine.on_failure, machine.on_undone = self.note, self._note_undone
-        machine.on_failed_query = self._note_query
+        self._machine.report_failures_to(self)
 
-    def note(self, name: str, index: int, error: BaseException) -> None:
+    def note_failed_command(self, name: str, index: int, error: BaseException) -> None:
         """Report an exception that a command has just raised, unless it is a refusal."""
         if (place := self._bugs.place_in_command(name, error)) is None:
             return
@@ -126,11 +124,11 @@ class FailureLog:
         if index > self._replayed():
             self._log_or_count(place, partial(_shown, error), f"command {name} at index {index}", _NOT_UNDONE)
 
-    def _note_undone(self, name: str, error: BaseException) -> None:
+    def note_undone_command(self, name: str, error: BaseException) -> None:
         if (place := self._bugs.place_in_command(name, error)) is not None:
             self._log_or_count(place, partial(_shown, error), f"command {name}", ". It was undone")
 
-    def _note_query(self, error: BaseException) -> None:
+    def note_failed_query(self, error: BaseException) -> None:
         if (report := vars(error).get(BUG_REPORT)) is not None:
             self._log_or_count(
                 report.place, partial(_shown_from_reader, report), f"query {report.place[0]}", ""

@@ -247,7 +247,7 @@ class Reads:
         except QueryInterrupted:
             raise
         except Exception as error:
-            self.machine.on_failed_query(error)
+            self.machine.report_failed_query(error)
             raise
 
     def read_briefly[T](self, query: Callable[[], T], clock: QueryClock) -> T:
@@ -311,7 +311,7 @@ class Reads:
         try:
             result = await self._slow.run(name, query, timeout)
         except Exception as error:
-            self.machine.on_failed_query(error)
+            self.machine.report_failed_query(error)
             raise
         self._valid_until = None
         return result

@@ -348,7 +348,7 @@ class Waits:
         group.rounds.add(group)
         if rationed:
             self.workers[group.queue] = group
-        self._machine.on_change = self._on_change
+        self._machine.watch(self._on_change)
         return group
 
     def _remove(self, group: _Group) -> None:
@@ -361,7 +361,7 @@ class Waits:
             group.retry.cancel()
         group.rounds.remove(group)
         if not self._groups:
-            self._machine.on_change = None  # commands cost nothing extra while nobody waits
+            self._machine.unwatch(self._on_change)  # commands cost nothing extra while nobody waits
 
     def _fail(self, groups: Iterable[_Group], error: Exception) -> None:
         for group in groups:

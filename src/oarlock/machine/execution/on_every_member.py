@@ -101,7 +101,7 @@ class OnEveryMember:
     def _usual_decoder(self, dispatcher: Dispatcher, commands: Sequence[Command]) -> DecodeUsual | None:
         """Return what recognizes the calls that may be inlined in this tenure, if any may."""
         adapter = self._adapter
-        if adapter.on_change is not None or adapter.recent is not None or not commands:
+        if adapter.watchers or adapter.recent is not None or not commands:
             return None
         if not (stamp := adapter.extensions.tenure.stamp):
             return self._usual_calls.decode
@@ -147,8 +147,8 @@ class OnEveryMember:
         finally:
             if adapter.loans.stored:
                 self._settle(name)
-            if adapter.on_change is not None:
-                adapter.on_change(name, arguments)
+            for watcher in adapter.watchers:
+                watcher(name, arguments)
         shown = spec.results.comparable(result) if spec.converts_result else result
         adapter.fingerprints.add(index, name, shown, spec.result_shape)
         if adapter.recent is not None and is_own:
@@ -193,8 +193,8 @@ class OnEveryMember:
             raise error
         if type(error) is Returned:
             error = cast(Exception, error.__cause__)
-        elif adapter.on_failure is not None and not adapter.backend.has_transactions:
-            adapter.on_failure(name, command.index, error)
+        elif not adapter.backend.has_transactions:
+            adapter.report_failed_command(name, command.index, error)
         # The failure is deterministic. Its class does not count, because new code may raise a subclass.
         has_class = adapter.extensions.level < Since.FAILURES_HASH_ALIKE  # compat-data: 0.2
         adapter.fingerprints.add(command.index, name, type(error).__qualname__ if has_class else "")
@@ -230,8 +230,7 @@ class OnEveryMember:
         if wanted > before:  # even without an upgrade, because `snapshot` may depend on the version
             adapter.note_run(SWITCH, command.index)
         adapter.cluster_version.number = max(before, wanted)
-        if adapter.on_change is not None:
-            adapter.on_change("", ())
+        adapter.announce("", ())
         adapter.fingerprints.add(command.index, SWITCH, adapter.version)
         return adapter.version
 

@@ -168,7 +168,7 @@ class ReaderPool:
         if answer.failure is not None:
             error = answer.failure.exception()
             vars(error).update({RELAYED: answer.failure, BUG_REPORT: answer.bug})
-            machine.on_failed_query(error)
+            machine.report_failed_query(error)
             try:
                 raise error
             finally:

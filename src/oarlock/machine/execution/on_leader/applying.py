@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from oarlock.machine.adapter import MachineAdapter
 
 _ANY_COMMAND = "any/command"
-"""For `on_change`. It stands for a command that another build has run, or that this class would misread."""
+"""For watchers. It stands for a command that another build has run, or that this class would misread."""
 
 
 class _Arguments(Sequence[Any]):
@@ -126,8 +126,7 @@ class OnLeader:
         else:
             return adapter.version
         adapter.note_run(call.name, command.index)
-        if adapter.on_change is not None:
-            adapter.on_change("", ())
+        adapter.announce("", ())
         return adapter.version
 
     def _apply_command(self, dispatcher: Dispatcher, entry: Executed, call: Call, command: Command) -> Any:
@@ -153,12 +152,12 @@ class OnLeader:
                 del error  # Its traceback refers to this frame, which would close a cycle.
         if call.session:
             adapter.sessions.settle(call, Outcome(VALUE, result, b"", called))
-        if adapter.on_change is not None:
+        if adapter.watchers:
             is_known = entry.signature and entry.signature == self._executor.signatures.of(call)
             if is_known and dispatcher.may_execute(command.index):
-                adapter.on_change(name, _Arguments(adapter, call))
+                adapter.announce(name, _Arguments(adapter, call))
             else:
-                adapter.on_change(_ANY_COMMAND, ())
+                adapter.announce(_ANY_COMMAND, ())
         if adapter.recent is not None:
             record = adapter.record_of(command.index, bytes(entry.call), result)
             if self._executor.signatures.of(call) != entry.signature:

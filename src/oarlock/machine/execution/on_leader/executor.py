@@ -260,7 +260,7 @@ class Executor:
             return Failed(Fault.WRONG_VERSION, text), _FAILURE
         except BaseException as error:  # Even `sys.exit` only fails this call.
             if not self.should_stop:  # Otherwise, this member has interrupted the command.
-                adapter.on_undone(self.running, error)
+                adapter.report_undone_command(self.running, error)
             return adapter.causes.describe(error), _FAILURE
 
     def _run_sql(self, draft: Draft, call: Call) -> Effects | Failed:
