@@ -17,7 +17,7 @@ from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.abandoned_jobs import AbandonedJobs
 from oarlock.library.member.admin_requests import serve_requests
-from oarlock.library.member.causes import decode_cause, encode_cause
+from oarlock.library.member.causes import MemberOrigin
 from oarlock.library.member.databases_of_0_7 import conversion_warning, convert
 from oarlock.library.member.snapshot_timing import SnapshotTiming
 from oarlock.library.member.sqlite_versions import SqliteVersions, awaits_state
@@ -90,7 +90,7 @@ class Safeguards:
         )
         self.snapshots = SnapshotTiming(runtime, machine, data_dir, peers=peers, check=self._check)
         features.have_agreed_since = self._check.have_agreed_since
-        machine.adapter.causes.encode, machine.adapter.causes.decode = encode_cause, decode_cause
+        machine.adapter.causes.run_in(MemberOrigin(runtime))
 
     async def start(
         self,

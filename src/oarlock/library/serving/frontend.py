@@ -25,7 +25,6 @@ from oarlock.library.versions.peer_code import PeerCode
 from oarlock.library.versions.rollout import Rollout
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import Call, decode_call, encode_query, prepare_query
-from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
 
@@ -53,7 +52,6 @@ class Frontend:
         self._peers = peers
         self.runtime = runtime
         self.machine = machine
-        machine.causes.own_name, machine.causes.leader_name = self._own_name, self._leader_name
         self.interface_checksum = interface_checksum(machine.commands)
         self.reads = Reads(runtime, machine, trusted)
         self.waits = Waits(self.reads, peers.leader_has_same_code)
@@ -76,15 +74,6 @@ class Frontend:
     def is_prepared(self) -> bool:
         """Whether `prepare` has finished."""
         return self._prepared.is_set()
-
-    def _own_name(self) -> str:
-        return f"member {member_name(self.runtime.raft, self.runtime.node_id)}"
-
-    def _leader_name(self, term: int) -> str:
-        raft = self.runtime.raft
-        if (leader := raft.leader_id) and raft.term == term:
-            return f"the leader, member {member_name(raft, leader)}"
-        return f"the leader of term {term}"
 
     def is_watched(self) -> bool:
         """Whether a caller waits for a change of the state."""

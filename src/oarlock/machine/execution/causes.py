@@ -1,7 +1,7 @@
 """`Causes`: takes a command's exception to the member that has the caller, and keeps it for a retry."""
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from traceback import walk_tb
@@ -20,6 +20,29 @@ _RECENT_MAX, _RECENT_BYTES_MAX = 10_000, 16 << 20
 """How many exceptions of sessions are kept for retries. Sessions store only their messages."""
 
 
+class Origin:
+    """The process in which exceptions are raised: what notes call it, and how exceptions leave it.
+
+    This class suits a process without peers, such as a tool, and so encodes nothing. A member has a subclass.
+    """
+
+    def __init__(self, name: str = "the member") -> None:
+        self._name = name
+
+    def own_name(self) -> str:
+        return self._name
+
+    def leader_name(self, term: int) -> str:
+        return f"the leader of term {term}"
+
+    def encode(self, error: BaseException, is_brief: bool) -> bytes:
+        """See `Causes.as_data`. This can raise anything."""
+        return b""
+
+    def decode(self, data: bytes) -> BaseException | None:
+        return None
+
+
 class Causes:
     """Turns exceptions into data and back.
 
@@ -27,23 +50,22 @@ class Causes:
         machines: The state machine and its parts.
 
     Attributes:
-        encode, decode: Convert an exception. A member uses the format of its client protocol.
         is_of_program: Returns whether a module belongs to the application.
-        own_name: Returns what a note calls this member.
-        leader_name: Returns what a note calls the leader of a term.
+        origin: That of a tool, until `run_in` is called.
     """
 
     def __init__(self, machines: Iterable[object]) -> None:
         self.is_of_program = cache(Program(base for each in machines for base in type(each).__mro__).has)
-        self.own_name: Callable[[], str] = lambda: "the member"
-        self.leader_name: Callable[[int], str] = lambda term: f"the leader of term {term}"
-        self.encode: Callable[[BaseException, bool], bytes] = lambda error, is_brief: b""
-        self.decode: Callable[[bytes], BaseException | None] = lambda data: None
+        self.origin = Origin()
         self._originals: dict[Failed, deque[BaseException]] = {}
         """The exceptions of this leader's latest batch, which its own callers get with their tracebacks."""
         self._recent: dict[tuple[int, int], tuple[bytes, str]] = {}
         """The latest exceptions and their notes, by session and serial number. This is no state."""
         self._recent_bytes = 0
+
+    def run_in(self, origin: Origin) -> None:
+        """Begin to serve a member or a reader, which cannot be built before its state machine."""
+        self.origin = origin
 
     def forget(self) -> None:
         self._originals.clear()
@@ -66,7 +88,7 @@ class Causes:
         ]
         if len(lines) > _NOTED_FRAMES_MAX:
             lines[_NOTED_FRAMES_MAX // 2 : -_NOTED_FRAMES_MAX // 2] = ["  …"]
-        heading = f"It was raised on {self.own_name()} (most recent call last):"
+        heading = f"It was raised on {self.origin.own_name()} (most recent call last):"
         return "\n".join([heading, *lines]) if lines else ""
 
     def keep_frames(self, failure: BaseException) -> None:
@@ -79,8 +101,8 @@ class Causes:
         if not failed.place:
             return ""
         return (
-            f"It was raised on {self.leader_name(term)}, in {failed.place}. Unless a `raise` statement of "
-            "the application raised it, that member's log has the traceback."
+            f"It was raised on {self.origin.leader_name(term)}, in {failed.place}. Unless a `raise` "
+            "statement of the application raised it, that member's log has the traceback."
         )
 
     def as_data(self, error: BaseException, *, is_brief: bool = False) -> bytes:
@@ -91,7 +113,7 @@ class Causes:
         """
         cause = b""
         with suppress(Exception):  # The application's classes can raise anything.
-            cause = self.encode(error, is_brief)
+            cause = self.origin.encode(error, is_brief)
         return cause if len(cause) <= _CAUSE_BYTES_MAX else b""
 
     def keep_for_retries(self, call: Call, cause: bytes, note: str) -> None:
@@ -128,7 +150,7 @@ class Causes:
 
     def _add_cause(self, failure: OarlockError, data: bytes, note: str) -> None:
         with suppress(Exception):
-            failure.__cause__ = cause = self.decode(data)
+            failure.__cause__ = cause = self.origin.decode(data)
             if cause is not None and note:
                 # `add_note` fails if the class is frozen.
                 vars(cause).setdefault("__notes__", []).append(note)

@@ -235,7 +235,7 @@ class ReaderPool:
             machine.version,
             machine.extensions.level,
             machine.time,
-            machine.causes.own_name(),
+            machine.causes.origin.own_name(),
             None if briefing is reader.briefing else briefing,
         )
         reader.briefing = briefing

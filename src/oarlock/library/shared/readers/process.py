@@ -18,6 +18,7 @@ from oarlock.library.shared.readers.messages import LENGTH_BYTES, Answer, Order,
 from oarlock.library.shared.readers.same_code import CodeGuard
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.clock import QueryClock
+from oarlock.machine.execution.causes import Origin
 from oarlock.sqlite.backend import SqliteBackend
 from oarlock.sqlite.outside import OutsideView
 from oarlock.sqlite.store import NeedsMember
@@ -66,7 +67,7 @@ class _Reader:
     def answer(self, order: Order) -> Answer:
         machine, warnings = self._machine, self._machine.backend.surprises
         machine.cluster_version.number, machine.extensions.level = order.version, order.level
-        machine.causes.own_name = lambda: order.member_name
+        machine.causes.run_in(Origin(order.member_name))
         if order.briefing is not None:
             self._guard.briefing = order.briefing
             warnings |= order.briefing.warnings
