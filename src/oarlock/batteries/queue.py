@@ -342,7 +342,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
                 break
             self.__oarlock_bury__(entry)
             if (extensions := running_extensions()) is not None:
-                extensions.on_abandoned(entry)
+                extensions.note_abandoned(entry)
         self._last_token = max(self._last_token, running_epoch()) + 1
         entry.attempts += 1
         entry.token, entry.until = self._last_token, until

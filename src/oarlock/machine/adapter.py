@@ -123,9 +123,8 @@ class MachineAdapter(metaclass=Slotted):
         self.last_run: dict[str, int] = {}
         self.replaced_at = self.changed_at = 0
         self.added: frozenset[str] = frozenset()
-        self.commands = CommandTable(self.machine, parts, type(backend.machine).__name__)
+        self.commands = CommandTable(self.machine, parts, type(backend.machine).__name__, self._end_sessions)
         self.extensions = self.commands.extensions
-        self.extensions.on_epoch = self._end_sessions
         self.watchers: tuple[Watcher, ...] = ()
         self._failures: FailureObserver | None = None
         self.on_tenure: Callable[[Tenure, int], None] = lambda before, index: None

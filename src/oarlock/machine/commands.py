@@ -53,6 +53,9 @@ class BoundCommand(NamedTuple):
 class CommandTable:
     """The commands and upgrade methods of a state machine, including its nested state machines.
 
+    Args:
+        on_epoch: See `Extensions`.
+
     Attributes:
         by_name: The commands, under their current and former names.
         machines: The state machine, its parts and the built-in ones, by the prefix of their commands.
@@ -66,7 +69,13 @@ class CommandTable:
         UsageError: The declarations contradict each other, or a parameter cannot be stored.
     """
 
-    def __init__(self, machine: StateMachine, parts: Mapping[str, StateMachine], label: str) -> None:
+    def __init__(
+        self,
+        machine: StateMachine,
+        parts: Mapping[str, StateMachine],
+        label: str,
+        on_epoch: Callable[[], None] | None = None,
+    ) -> None:
         self.label = label
         self.declared = declared_by(type(machine))
         self.by_name: dict[str, BoundCommand] = {}
@@ -97,7 +106,7 @@ class CommandTable:
         # The methods of a part are left out, because its owner may be their only caller.
         for function in (*commands_of(type(machine)).values(), *queries_of(type(machine))):
             check_method(machine, spec_of(function, machine))
-        self.extensions = Extensions(machine)
+        self.extensions = Extensions(machine, on_epoch)
         self._add(self.extensions, BUILT_IN)
         self._add(self.extensions.locks, LOCKS)
 

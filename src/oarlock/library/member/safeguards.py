@@ -77,7 +77,7 @@ class Safeguards:
         self._rollout = rollout
         self._peers = peers
         self._sqlite_versions = SqliteVersions(runtime, machine)
-        machine.adapter.extensions.on_abandoned = AbandonedJobs(self._is_replaying).note
+        machine.adapter.extensions.report_abandoned_jobs_to(AbandonedJobs(self._is_replaying).note)
         self._check = ReplicaCheck(
             runtime,
             machine,

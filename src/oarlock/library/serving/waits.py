@@ -177,7 +177,7 @@ class Waits:
         self._stopped = False
         self._expedited = (0, 0, 0.0)
         """The leader that was last asked for prompt commit updates, and the index and time to ask again."""
-        self._machine.extensions.on_deadline = self._set_alarm
+        self._machine.extensions.report_deadlines_to(self._set_alarm)
         runtime = reads.runtime
         subscribe(runtime, Waiting, lambda sender, _: runtime.raft.expedite(sender, _EXPEDITED_ENTRIES))
         subscribe(runtime, ItemProposed, lambda _, message: self._wake_worker(message.prefix))

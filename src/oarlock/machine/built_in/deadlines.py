@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from copy import copy
 from itertools import compress, repeat
 from operator import itemgetter, lt
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from oarlock.machine.built_in.cleanup import Cleanup, Container, release, running_cleanup
 from oarlock.machine.built_in.timeline import Bound, Run, Timed, Timeline
@@ -73,6 +73,12 @@ class _GroupedRun(_WeighedRun):
                 del self.groups[group]
 
 
+class KeyIndex(Protocol):
+    """A second container with the keys of a collection."""
+
+    def remove(self, key: Any, /) -> None: ...
+
+
 class FrozenDeadlines(NamedTuple):
     """A point-in-time view of `Deadlines`, which a worker thread can read."""
 
@@ -101,7 +107,6 @@ class Deadlines:
     Attributes:
         weight: The total weight of the keys that have not expired.
         expired: With `group_of`, how many keys of each group the latest `expire` has deleted or hidden.
-        on_removed: Called with each expired key that leaves the dictionary.
     """
 
     def __init__(
@@ -114,7 +119,7 @@ class Deadlines:
         self._run_type = _WeighedRun if group_of is None else _GroupedRun
         self.weight = 0
         self.expired: dict[bytes, int] = {}
-        self.on_removed: Callable[[Any], None] = lambda key: None
+        self._index: KeyIndex | None = None
         self._entries: dict[Any, Timed] = {}
         self._timeline = Timeline(self._run_type)
         """The entries of the keys that have not expired."""
@@ -142,6 +147,10 @@ class Deadlines:
     @property
     def hidden_count(self) -> int:
         return len(self._entries) - len(self._timeline)
+
+    def keep_in_step(self, index: KeyIndex) -> None:
+        """Remove each expired key from this index as it leaves the dictionary, and from no earlier index."""
+        self._index = index
 
     def until(self, key: Any) -> float:
         """Return the deadline of a key, or infinity."""
@@ -259,7 +268,8 @@ class Deadlines:
             del self._entries[key]
         for key in keys if battery is not None else ():
             battery.__oarlock_expire__(key)
-            self.on_removed(key)
+            if self._index is not None:
+                self._index.remove(key)
         return keys
 
     def sweep(self, limit: int) -> int:
@@ -306,7 +316,8 @@ class Deadlines:
         if viewer is not None and self._table is not None and key in self._table:
             viewer.__oarlock_preserve__(key, self._table[key])
             del self._table[key]
-            self.on_removed(key)
+            if self._index is not None:
+                self._index.remove(key)
 
 
 class Unexpired[K, V](MutableMapping[K, V]):

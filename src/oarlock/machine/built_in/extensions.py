@@ -79,28 +79,27 @@ class PreparedExtensions(StoredExtensions, frozen=True, kw_only=True):
 class Extensions(StateMachine):
     """The built-in locks and the TTLs of keys that belong to one state machine.
 
+    Args:
+        on_epoch: Is called when an epoch begins. A client, which runs no commands, needs none.
+
     Attributes:
         level: The feature level: see `oarlock.machine.levels`.
         tenure: Says which build is in force.
         deadlines: The expiry times in each collection that has used TTLs, keyed by the collection's command
             prefix, such as "cache.". Their weight is a checksum of the times.
         cleanup: Frees expired keys and cleared collections in steps.
-        on_deadline: Called when a key gets a TTL.
-        on_epoch: Called when an epoch begins.
-        on_abandoned: Called with the entry of a job that a queue buries, because it has no attempt left.
     """
 
-    def __init__(self, machine: StateMachine) -> None:
-        self._machine = machine
+    def __init__(self, machine: StateMachine, on_epoch: Callable[[], None] | None = None) -> None:
+        self._machine, self._on_epoch = machine, on_epoch
         self.level = 0
         self.epoch = Epoch()
         self.tenure = Tenure()
-        self.on_epoch: Callable[[], None] = lambda: None
-        self.on_abandoned: Callable[[Any], None] = lambda entry: None
         self.locks = LockTable()
         self.deadlines: dict[str, Deadlines] = {}
         self.cleanup = Cleanup()
-        self.on_deadline: Callable[[float], None] = lambda until: None
+        self._on_deadline: Callable[[float], None] | None = None
+        self._on_abandoned: Callable[[Any], None] | None = None
 
     @command
     def enable(self, level: Annotated[int, msgspec.Meta(le=LEVEL)] = 1) -> None:
@@ -136,7 +135,31 @@ class Extensions(StateMachine):
         for part in by_prefix(self._machine).values():
             if hasattr(part, "__oarlock_release__"):
                 part.__oarlock_release__()
-        self.on_epoch()
+        if self._on_epoch is not None:
+            self._on_epoch()
+
+    # ---- Optional observers: see `oarlock.machine.observers`
+
+    def report_deadlines_to(self, observer: Callable[[float], None]) -> None:
+        """From now on, pass the deadline of each key that gets a TTL to this observer."""
+        self._on_deadline = observer
+
+    def report_abandoned_jobs_to(self, observer: Callable[[Any], None]) -> None:
+        """From now on, pass the entry of each job that has no attempt left to this observer."""
+        self._on_abandoned = observer
+
+    def note_deadline(self, until: float) -> None:
+        """Note that the running command gives a key a TTL."""
+        self.cleanup.note_key()
+        if self._on_deadline is not None:
+            self._on_deadline(until)
+
+    def note_abandoned(self, entry: Any) -> None:
+        """Note that the running command buries a job, because it has no attempt left."""
+        if self._on_abandoned is not None:
+            self._on_abandoned(entry)
+
+    # ---- TTLs
 
     @property
     def next_expiry(self) -> float:
@@ -170,6 +193,8 @@ class Extensions(StateMachine):
             f"keys can only expire in a {type(battery).__name__} that is the state machine or one of its "
             "attributes, not in one inside a container"
         )
+
+    # ---- Snapshots
 
     def capture(self) -> list[bytes | Iterator[bytes]]:
         """Capture the state for a snapshot, as pieces of its encoding. A worker thread can run the iterators.
@@ -312,8 +337,7 @@ def prepare_expiry(battery: StateMachine, ttl: float) -> Callable[[Any], None]:
         require_extensions()
         if deadlines is None:
             deadlines = extensions.add_deadlines(battery)
-        extensions.cleanup.note_key()
-        extensions.on_deadline(until)
+        extensions.note_deadline(until)
     elif deadlines is None:
         _unreplicated.append(deadlines := Deadlines(weakref.ref(battery)))
     return partial(deadlines.add, until=until)

@@ -205,7 +205,7 @@ class Keyed(Structure):
     def _order(self, keys: Iterable[str]) -> None:
         """Begin the index of the keys, which has the hidden ones until they are removed."""
         self._ordered = OrderedKeys(keys)
-        self.deadlines.on_removed = self._ordered.remove
+        self.deadlines.keep_in_step(self._ordered)
 
     @property
     def _table(self) -> Any:
