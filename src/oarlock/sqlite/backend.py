@@ -88,8 +88,7 @@ class SqliteBackend(Backend):
         self.engine = f"SQLite {sqlite3.sqlite_version}"
         self._is_busy = False
         """Whether the database is ahead of the applied index, so that it must not be captured."""
-        self.on_long_step: Callable[[], None] = lambda: None
-        """Is called before the database gets ahead of the applied index for longer than one callback."""
+        self._on_long_step: Callable[[], None] | None = None
         self._has_migrated = False
         self.statement_log: SqliteLog = SqliteLog(store)
         self.keeper: SqliteKeeper = SqliteKeeper(store, self.engine)
@@ -160,10 +159,18 @@ class SqliteBackend(Backend):
                 return run_steps(self._steps(dispatch, commands, applied_index))
         return self._finish(dispatch, commands, applied_index, [])
 
+    def report_long_steps_to(self, observer: Callable[[], None]) -> None:
+        """Call an observer before the database gets ahead of the applied index for more than one callback.
+
+        Only a member that has readers in other processes needs one.
+        """
+        self._on_long_step = observer
+
     def _steps(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> Steps:
         results: list[Any] = []
         self._is_busy = True
-        self.on_long_step()
+        if self._on_long_step is not None:
+            self._on_long_step()
         for place, command in enumerate(commands):
             if _takes_long(command):
                 with self.store.copy.batch():

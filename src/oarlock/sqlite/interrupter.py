@@ -22,6 +22,7 @@ from typing import Any
 from oarlock.host.concurrency.threads import raise_in_thread, unpatched
 from oarlock.machine.instructions import repeats_loop
 from oarlock.sqlite.connection import Connection
+from oarlock.unbound import unbound
 
 _LOCKING_PACKAGES = ("logging", "threading", "queue")
 """These take locks that the whole process shares, and an exception at the wrong place leaves one held."""
@@ -63,7 +64,7 @@ class Interrupter:
         """A lock that is only free while a function runs. `run` cannot return while `interrupt` holds it."""
         self._permit.acquire()
         self._thread = 0
-        self._should_stop: Callable[[], bool] = lambda: False
+        self._should_stop: Callable[[], bool] = unbound("Interrupter._should_stop")
         self._connection: Connection | None = None
         self._sleep = unpatched("time", "sleep")
         self._spared_until: float | None = None

@@ -87,7 +87,7 @@ class ReaderPool:
         self._costs, self._long_steps = Costs(), LongSteps()
         self.timed = Stopwatch(self._costs.note).timed
         self._additions = Additions(machine.backend.surprises)
-        self._backend.on_long_step = self._long_steps.begin
+        self._backend.report_long_steps_to(self._long_steps.begin)
         self._reads: Reads
         self._loop: asyncio.AbstractEventLoop
         self._waiting: list[_Job] = []
