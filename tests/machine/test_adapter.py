@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
 from oarlock.machine import Command, StateMachine, command
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.built_in.extensions import encode_enable
+from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import encode_call
 
 
@@ -150,3 +152,21 @@ class Stored(Account):
 
     def restore(self, state: int) -> None:
         self.balance = state
+
+
+def test_a_watcher_sees_which_command_of_a_batch_is_running_until_it_unsubscribes() -> None:
+    adapter, seen = MachineAdapter(Account()), []
+    calls = [encode_call(method, (5,), {}) for method in (Account.pay_in, Account.draw, Account.draw)]
+    # The second entry raises the feature level, so the rest is applied separately.
+    calls.insert(1, encode_enable(LEVEL))
+
+    def watcher(name: str, arguments: Any) -> None:
+        seen.append((name, adapter.running.index))
+
+    adapter.watch(watcher)
+    adapter.watch(watcher)
+    adapter.apply([Command(index, 1, data) for index, data in enumerate(calls, 1)], 4)
+    adapter.unwatch(watcher)
+    adapter.apply([Command(5, 1, calls[0])], 5)
+    assert seen == [("pay_in", 1), ("oarlock/enable", 2), ("draw", 3), ("draw", 4)]
+    assert (adapter.running, adapter.changed_at) == (None, 5)
