@@ -141,6 +141,8 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     """See `Heartbeat.interface`."""
     level: int = 0
     """See `Heartbeat.level`."""
+    number: int = 0
+    """Counts the reports of one process, so that a worker with several connections can tell the latest."""
     listeners: Listeners | None = None
 
 

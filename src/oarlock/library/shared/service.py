@@ -279,6 +279,7 @@ class SharedService(Service):
             self._epoch,
             self.frontend.interface_checksum,
             LEVEL,
+            1 if self._update is None else self._update.number + 1,
             self._listeners.describe(self.frontend.machine.version),
         )
         self._update, self._updated_at = update, self._loop.time()
