@@ -59,16 +59,16 @@ async def test_a_pause_of_the_leader_does_not_count_against_the_others():
     await asyncio.sleep(1)
     asyncio.get_running_loop().stand_still(700)
     assert not await changes_within(member, 2)
-    assert not member.gone
+    assert not member.healer.gone
 
 
 @on_virtual_time
 async def test_a_follower_changes_nothing_and_calls_a_member_gone_after_ten_minutes():
     member = healing(learners=(4,), exited=(3,), role=Role.FOLLOWER)
     assert not await changes_within(member, 599)
-    assert not member.gone
+    assert not member.healer.gone
     assert not await changes_within(member, 2)
-    assert member.gone == [3]
+    assert member.healer.gone == [3]
 
 
 @on_virtual_time

@@ -13,6 +13,7 @@ from oarlock.errors import SnapshotUnavailable, StorageError
 from oarlock.machine import Command
 from oarlock.raft import Config, Configuration, Member, Message, Role
 from oarlock.runtime.abilities import Abilities
+from oarlock.runtime.owner import Owner
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.storage import DiskSnapshots, DiskSpace, DiskStorage, LoopWorker, MemoryFiles
@@ -153,6 +154,7 @@ class Node:
         self.runtime = Runtime(
             self.machine,
             abilities=Abilities.of_plain(self.machine),
+            owner=Owner(),
             config=Config(
                 id=self.id,
                 election_timeout=cluster.election_timeout,

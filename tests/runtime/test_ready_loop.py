@@ -45,6 +45,7 @@ from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.metrics import RuntimeMetrics
+from oarlock.runtime.owner import Owner
 from oarlock.runtime.proposals import ANY, Proposals
 from oarlock.runtime.reads import Reads
 from oarlock.runtime.ready_loop import ReadyLoop
@@ -107,7 +108,9 @@ class Bench:
             on_installed=snapshots.installed,
             unload=None,
         )
-        changes = ChangeRequests(self.raft, host, self.conditions, number=5, removed=loop.create_future())
+        changes = ChangeRequests(
+            self.raft, host, self.conditions, number=5, removed=loop.create_future(), owner=Owner()
+        )
 
         def on_configuration() -> None:
             self.configurations.append(self.raft.configuration_index)

@@ -21,6 +21,7 @@ from oarlock.machine import Command
 from oarlock.raft import Config, Configuration, HardState, Message
 from oarlock.raft.messages import Propose, ReadIndex, ReadIndexReply
 from oarlock.runtime.abilities import Abilities
+from oarlock.runtime.owner import Owner
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import RuntimeLimits
 from oarlock.storage import MemoryStorage
@@ -542,6 +543,7 @@ def make(storage: MemoryStorage, initial: Configuration | None = None) -> Runtim
     return Runtime(
         journal := Journal(),
         abilities=Abilities.of_plain(journal),
+        owner=Owner(),
         config=Config(id=1),
         initial=Configuration((1,)) if initial is None else initial,
         storage=storage,

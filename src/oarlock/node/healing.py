@@ -35,11 +35,15 @@ class Healer:
     Args:
         voters: how many voters the cluster has at least.
         max_voters: how many it has if there are enough members.
+
+    Attributes:
+        gone: see `Owner.gone`.
     """
 
     def __init__(
         self, runtime: Runtime, transport: NodeTransport, locator: Locator, voters: int, max_voters: int
     ) -> None:
+        self.gone: list[NodeId] = []
         self._runtime = runtime
         self._transport = transport
         self._locator = locator
@@ -76,7 +80,7 @@ class Healer:
             await asyncio.sleep(_TICK_SECONDS)
             self.problem()
             self._count_silence()
-            self._runtime.gone = self._silent_for(ABSENCE_SECONDS)
+            self.gone = self._silent_for(ABSENCE_SECONDS)
             if self._runtime.role is Role.LEADER:
                 await self._heal()
 

@@ -6,10 +6,11 @@ and log, runtime, background tasks.
 
 import asyncio
 import logging
+from collections.abc import Collection
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, override
 
 from msgspec.structs import astuple, replace
 
@@ -37,13 +38,15 @@ from oarlock.node.replacement import JoinHandler
 from oarlock.node.self_adding import VOTER, SelfPromotion, VoterFile, has_added_itself, was_voter
 from oarlock.node.suspect_data import PEERS, stored_peers
 from oarlock.node.vetting import Vetting
-from oarlock.raft import Configuration, Member, NodeId, Role
+from oarlock.raft import Configuration, Index, Member, NodeId, Role, Term
 from oarlock.raft.types import Change
 from oarlock.runtime.addresses import settle
+from oarlock.runtime.owner import Owner
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
+from oarlock.runtime.status import Status
 from oarlock.storage import (
     DataDir,
     DiskSnapshots,
@@ -74,7 +77,7 @@ class MemberIds(NamedTuple):
 
 
 class LifeCycle(Protocol):
-    """What a `MemberInstance` tells the `Node` that has opened it."""
+    """What a `MemberInstance` asks of the `Node` that has opened it."""
 
     def hold(self, reason: str) -> bool:
         """See `VettedMember.hold`."""
@@ -82,9 +85,12 @@ class LifeCycle(Protocol):
     def on_admitted(self) -> None:
         """See `VettedMember.on_admitted`."""
 
+    def describe(self, status: Status) -> Status:
+        """See `Owner.describe`."""
 
-class MemberInstance:
-    """The components of a running member.
+
+class MemberInstance(Owner):
+    """The components of a running member, and the owner of its runtime.
 
     A new instance is created whenever the member is reopened or gets a new ID.
 
@@ -103,6 +109,7 @@ class MemberInstance:
     def __init__(
         self,
         life_cycle: LifeCycle,
+        application: Application,
         settings: NodeSettings,
         environment: Environment,
         identity: MemberIds,
@@ -120,21 +127,19 @@ class MemberInstance:
         self.runtime: Runtime
         self.joins: JoinHandler
         self._life_cycle = life_cycle
+        self._application = application
         self._settings = settings
         self._environment = environment
         self._files = environment.files
         self._identity = identity
         self._quarantines = quarantines
         self._background: BackgroundFiles
+        self._healer: Healer | None = None
+        self._promotion: SelfPromotion | None = None
         self._is_new = False
         """Whether this start creates the log of an initial member."""
 
-    async def open(
-        self,
-        application: Application,
-        plan: rules.Plan,
-        join_response: JoinResponse | None,
-    ) -> None:
+    async def open(self, plan: rules.Plan, join_response: JoinResponse | None) -> None:
         """Open everything except the application's services. Raises like `Runtime.start`.
 
         Args:
@@ -142,7 +147,7 @@ class MemberInstance:
             plan: see `Vetting`.
         """
         settings, environment, parts = self._settings, self._environment, self.parts
-        cluster_id, member_id = self._identity
+        application, (cluster_id, member_id) = self._application, self._identity
         directory = self._open_directory()
         stored = self._stored_history(directory)
         initial = self._initial_configuration(stored)
@@ -184,9 +189,12 @@ class MemberInstance:
         peers = None if directory is None else stored_peers(directory.path, self._files)
         former_peers = self._stored_former_peers(directory)
         settled = None if peers is None or join_response else peers.settled
+        self.cluster_id, self.parent_history_id = cluster_id, history.parent[1]
+        self.was_bootstrapped = bool(history.id) or history.origin in (Origin.RESTORE, Origin.RECOVERY)
         self.runtime = runtime = Runtime(
             self.machine,
             abilities=application.abilities(self.machine),
+            owner=self,
             config=replace(settings.config, id=member_id),
             initial=initial,
             storage=self.storage,
@@ -203,11 +211,6 @@ class MemberInstance:
             refuse_when_full=settings.refuse_when_full,
             backlog_seconds=settings.backlog_seconds,
         )
-        runtime.cluster_id, runtime.parent_history_id = cluster_id, history.parent[1]
-        runtime.was_bootstrapped = bool(history.id) or history.origin in (Origin.RESTORE, Origin.RECOVERY)
-        runtime.is_contested = lambda: bool(self.history.conflicts())
-        runtime.landmarks = lambda: tuple(map(astuple, self.history.current().landmarks))
-        runtime.incarnations = lambda: rules.own_incarnations(self.history.current())
         self.locator = locator = (
             Locator(settings, environment, runtime, transport, self.history) if environment.surveys else None
         )
@@ -253,7 +256,9 @@ class MemberInstance:
         if settings.add_self and settings.join:
             self.parts.callback(runtime.spawn(locator.run(has_joined=has_joined)).cancel)
         if settings.bootstrap_expect:
-            healer = Healer(runtime, self.transport, locator, settings.bootstrap_expect, settings.max_voters)
+            self._healer = healer = Healer(
+                runtime, self.transport, locator, settings.bootstrap_expect, settings.max_voters
+            )
             self.parts.callback(runtime.spawn(healer.run()).cancel)
             if settings.max_voters:
                 runtime.startup.require_for_health(Step.PROMOTION, healer.problem)
@@ -268,7 +273,9 @@ class MemberInstance:
             if directory is not None:
                 self._background.write(VOTER, VoterFile(runtime.node_id))
 
-        promotion = SelfPromotion(runtime, settings.max_voters, remember if once else None, heals=not once)
+        self._promotion = promotion = SelfPromotion(
+            runtime, settings.max_voters, remember if once else None, heals=not once
+        )
         runtime.startup.require_for_health(Step.PROMOTION, promotion.problem)
 
     def _open_directory(self) -> DataDir | None:
@@ -323,6 +330,40 @@ class MemberInstance:
             return None
         # A single-member cluster whose address has changed since bootstrap, as a container's may.
         return Configuration(voters=(member_id,), members=(replace(initial.members[0], id=member_id),))
+
+    # ---- Called by the runtime and its services
+
+    @override
+    def claimed_urls(self) -> tuple[str, ...]:
+        return () if self.locator is None else self.locator.claimed_urls()
+
+    @override
+    def max_voters(self) -> int:
+        return 0 if self._promotion is None else self._promotion.wanted_voters()
+
+    @override
+    def explain_timeout(self) -> str:
+        return self._application.explain_timeout(self.runtime)
+
+    @override
+    def describe(self, status: Status) -> Status:
+        return self._life_cycle.describe(status)
+
+    @override
+    def is_contested(self) -> bool:
+        return bool(self.history.conflicts())
+
+    @override
+    def landmarks(self) -> tuple[tuple[Index, Term, int], ...]:
+        return tuple(map(astuple, self.history.current().landmarks))
+
+    @override
+    def initial_incarnations(self) -> tuple[int, ...]:
+        return rules.own_incarnations(self.history.current())
+
+    @override
+    def gone(self) -> Collection[NodeId]:
+        return () if self._healer is None else self._healer.gone
 
     # ---- Called by the vetting check: see `VettedMember`
 

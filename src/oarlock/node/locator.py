@@ -67,6 +67,7 @@ class Locator:
         self._url = self.own.member.peer_urls[0]
         self._is_only_one = not settings.join
         """Whether the latest survey has shown that no other process has this member's ID."""
+        self._is_surveying = False
         self._hints: dict[NodeId, tuple[Member, float]] = {}
         self._questions: dict[NodeId, asyncio.Task[Survey]] = {}
         self._clock = asyncio.get_running_loop().time
@@ -104,7 +105,7 @@ class Locator:
                 once it has caught up. A peer only counts as exited if all its addresses refuse connections,
                 and one that the peer has left since may be silent, or belong to another member.
         """
-        self._runtime.own_entry.claimed_urls = self._claimed_urls
+        self._is_surveying = True
         pause = _PAUSE_SECONDS
         while not (self._runtime.removed.done() or self._runtime.failed.done()):
             await asyncio.sleep(pause)
@@ -230,6 +231,10 @@ class Locator:
         # A leader that was deposed without noticing lacks entries that the caller has.
         is_current = runtime.leads(runtime.term) and 0 < caller.last_index <= runtime.commit_index
         return is_replaced(runtime.committed_configuration, caller, is_current=is_current)
+
+    def claimed_urls(self) -> tuple[str, ...]:
+        """Return the URLs that this member's entry should get. It claims none before `run` has begun."""
+        return self._claimed_urls() if self._is_surveying else ()
 
     def _claimed_urls(self) -> tuple[str, ...]:
         is_claimed = self._is_only_one and self._has_unrecorded_address()

@@ -603,11 +603,10 @@ class Node:
             self.identity = MemberIds(settings.bootstrap.cluster_id, settings.bootstrap.member_id)
         kept = incarnations if plan.in_memory else None
         self.instance = instance = MemberInstance(
-            self, settings, self._environment, self.identity, self._quarantines, kept
+            self, self._application, settings, self._environment, self.identity, self._quarantines, kept
         )
-        await instance.open(self._application, plan, join_response)
+        await instance.open(plan, join_response)
         runtime = instance.runtime
-        runtime.reporter.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)
         if settings.bootstrap_expect and instance.locator is not None:
             await self._finish_bootstrap(instance, instance.locator)
@@ -779,7 +778,7 @@ class Node:
             return self.runtime.status()
         settings, (cluster_id, member_id) = self._settings, self.identity
         bare = status_without_core(member_id, cluster_id, settings.name, settings.config.election_timeout)
-        return self._describe(bare)
+        return self.describe(bare)
 
     def turning_points(self, since: str = "") -> EventHistory:
         """Return the cluster events since the member was last opened."""
@@ -787,7 +786,8 @@ class Node:
             return EventHistory(id="", now=0.0, mark="", points=())
         return self.runtime.turning_points(since)
 
-    def _describe(self, status: Status) -> Status:
+    def describe(self, status: Status) -> Status:
+        """Add what this node and its application know to a status."""
         return self._describe_more(self._with_life_cycle(status))
 
     def _with_life_cycle(self, status: Status) -> Status:

@@ -201,6 +201,10 @@ class Application(ABC):
         """
         return False
 
+    def explain_timeout(self, runtime: Runtime) -> str:
+        """Return the reason why commands and membership changes time out, or ""."""
+        return ""
+
     async def diagnose(self, error: BaseException) -> BaseException:
         """Reclassify a failure as `ReopenRequired`, `HaltRequired` or `DataLost`, where appropriate.
 

@@ -126,7 +126,6 @@ class SelfPromotion:
         self._max_voters = max_voters
         self._on_voter = on_voter
         self._was_voter = False
-        runtime.own_entry.max_voters = self._wanted_voters
         runtime.configuration_observers.append(self._observe)
         self._observe(runtime.configuration)
 
@@ -136,7 +135,8 @@ class SelfPromotion:
         is_due = has_free_seat(runtime.committed_configuration, runtime.node_id, self._max_voters)
         return AWAITS_VOTE if is_due and not self._was_voter else ""
 
-    def _wanted_voters(self) -> int:
+    def wanted_voters(self) -> int:
+        """Return the number of voters below which this member promotes itself now."""
         try:
             if not self._runtime.stands_by:
                 self._runtime.check_state()

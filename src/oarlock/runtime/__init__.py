@@ -4,7 +4,7 @@ Begin with `runtime`, the entry point on which `oarlock.Replica` builds, and wit
 processes each `Ready` from the Raft core. The other modules, by their job:
 
 - **Interfaces.** `ports` describes the storage and the transport, `abilities` what a state machine offers
-  beyond `Machine`, and `settings` a member's limits.
+  beyond `Machine`, `owner` what the runtime asks of whoever has built it, and `settings` a member's limits.
 - **Requests.** `proposals`, `reads` and `changes` track those that are pending. `gathering` batches commands,
   `deadlines` expires requests, and `conditions` waits for a state of the core.
 - **Applying.** `applier` applies committed entries, as far as `standby` allows. `apply_pace` derives limits

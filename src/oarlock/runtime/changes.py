@@ -24,6 +24,7 @@ from oarlock.raft.reconfiguration import check_change
 from oarlock.raft.transfer import choose_target
 from oarlock.raft.types import NOBODY, Change, Eviction
 from oarlock.runtime.conditions import ConditionWaiters
+from oarlock.runtime.owner import Owner
 from oarlock.runtime.proposals import settle
 from oarlock.runtime.settings import Host
 
@@ -55,9 +56,9 @@ class ChangeRequests:
     conditions: ConditionWaiters
     number: int
     removed: asyncio.Future[str]
+    owner: Owner
 
     def __post_init__(self) -> None:
-        self.explain_timeout: Callable[[], str] = lambda: ""
         self._clock = self.host.clock
         self._requested: dict[int, asyncio.Future[ChangeMembershipReply]] = {}
         self._applied: deque[tuple[Index, Term]] = deque(maxlen=64)
@@ -87,7 +88,7 @@ class ChangeRequests:
                 if place is not None and await self._made(request, *place):
                     return self.raft.committed_configuration
         except TimeoutError:
-            raise RequestTimeout(timeout, request.sent, self.explain_timeout()) from None
+            raise RequestTimeout(timeout, request.sent, self.owner.explain_timeout()) from None
         except _AlreadyApplied:
             return self.raft.committed_configuration
 

@@ -18,6 +18,7 @@ from oarlock.raft import Configuration, Index, Member, NodeId, Raft
 from oarlock.raft.types import Change
 from oarlock.runtime.addresses import PeerAddresses, displaced_by, move
 from oarlock.runtime.changes import ChangeRequests
+from oarlock.runtime.owner import Owner
 from oarlock.runtime.replacement import (
     complete_replacement,
     former_name,
@@ -122,7 +123,6 @@ class OwnEntry:
 
     Attributes:
         unpublished: the attributes that the entry has yet to get. Afterwards, an operator may change them.
-        claimed_urls, max_voters: return these facts: see `EntryFacts`.
     """
 
     def __init__(
@@ -133,10 +133,10 @@ class OwnEntry:
         peers: Sequence[Member],
         attributes: MemberAttributes | None,
         is_connected: Callable[[NodeId], bool],
+        owner: Owner,
     ) -> None:
         self.unpublished = attributes
-        self.claimed_urls: Callable[[], tuple[str, ...]] = tuple
-        self.max_voters: Callable[[], int] = lambda: 0
+        self._owner = owner
         self._attributes = attributes
         self._was_lost = False
         self._raft = raft
@@ -208,10 +208,10 @@ class OwnEntry:
             is_applied=has_entry and self._changes.has_applied(raft.configuration_index),
             first_urls=self._first_urls,
             unpublished=self.unpublished,
-            claimed_urls=self.claimed_urls(),
+            claimed_urls=self._owner.claimed_urls(),
             listed=self._peers if moved else (),
             connected=[*filter(self._is_connected, raft.configuration.ids)] if moved else (),
-            max_voters=self.max_voters(),
+            max_voters=self._owner.max_voters(),
         )
 
     async def _try(self, purpose: Purpose, change: Change) -> bool:

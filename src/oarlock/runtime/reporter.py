@@ -6,6 +6,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from oarlock.errors import OarlockError
+from oarlock.runtime.owner import Owner
 from oarlock.runtime.ports import Transport
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.startup import Startup
@@ -20,7 +21,6 @@ class Reporter:
 
     Attributes:
         machine_status: returns the versions of a user-defined state machine.
-        describe: adds life cycle information.
     """
 
     def __init__(
@@ -28,18 +28,18 @@ class Reporter:
         transport: Transport,
         clock: Callable[[], float],
         startup: Startup,
+        owner: Owner,
         failed: asyncio.Future[BaseException],
         removed: asyncio.Future[str],
     ) -> None:
         self._transport, self._clock, self._startup = transport, clock, startup
         self._failed, self._removed = failed, removed
         self.machine_status: Callable[[], MachineStatus] | None = None
-        self.describe: Callable[[Status], Status] = lambda status: status
+        self._owner = owner
 
     def status(
         self,
         ready_loop: ReadyLoop,
-        cluster_id: int,
         difference: Difference | None,
         *,
         paused: str,
@@ -51,12 +51,12 @@ class Reporter:
             now=self._clock(),
             connections=self._transport.peer_status(),
             removed=self._removed.done(),
-            cluster_id=hexadecimal(cluster_id),
+            cluster_id=hexadecimal(self._owner.cluster_id),
             difference=difference,
             starting=self._startup.unfinished(),
             machine=None if self.machine_status is None else self.machine_status(),
         )
-        status = self.describe(replace(status, unready=self._startup.health_problem()))
+        status = self._owner.describe(replace(status, unready=self._startup.health_problem()))
         if paused:
             status = replace(status, waiting=paused)
         failure = "it was closed" if is_closed else self._failure()

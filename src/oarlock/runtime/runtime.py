@@ -31,6 +31,7 @@ from oarlock.runtime.leader_jobs import LeaderJobs, follow_priorities
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.out_of_band import OutOfBandChannel
 from oarlock.runtime.own_entry import OwnEntry
+from oarlock.runtime.owner import Owner
 from oarlock.runtime.ports import LogStorage, SnapshotStorage, Transport, VettingCheck
 from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, OnFinished, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
@@ -62,6 +63,7 @@ class Runtime(metaclass=Slotted):
         machine: the state machine. `machine.applied_index` is the last entry that the state machine has
             applied.
         abilities: what the state machine offers beyond that.
+        owner: answers the runtime's questions about the member's life cycle and its services.
         config: the core's settings. `config.id` is this member's ID. If `config.log_entries_kept` is None,
             its value is derived from the snapshot policy.
         initial: the configuration with which to bootstrap the cluster if the storage is empty. If `initial`
@@ -81,13 +83,7 @@ class Runtime(metaclass=Slotted):
             is for timeouts that the caller cannot choose.
 
     Attributes:
-        cluster_id: the ID of the cluster, for the status; 0 if it is not known.
-        parent_history_id: the history ID of the cluster from which this one was recovered; otherwise 0.
-        was_bootstrapped: whether the member knew at its start that its cluster exists, even without a log.
-        is_contested: returns whether another cluster is known at the address of a current or former member.
-        landmarks: returns the index, term and checksum of a few committed entries, which reveal a fork.
-        incarnations: returns the initial members' random IDs, which identify the history until it has an ID.
-        gone: the peers that have been down for so long that a cluster which heals no longer waits for them.
+        cluster_id: see `Owner`.
         difference: the first difference between the replicas of the state machine, if one was found.
         reporter: assembles the status.
         startup: the conditions that finish the start of this member, and make it healthy.
@@ -100,7 +96,6 @@ class Runtime(metaclass=Slotted):
         own_entry: keeps this member's entry in the configuration up to date. It is set by `start`.
         departure: what is known about this member's coming stop.
         interruptions: the commands that were running when leaders began to stop.
-        explain_timeout: returns the reason why commands and membership changes time out, if it is known.
         has_requests: whether this member was given a client's command since its start.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing. A
             database only gets one if its rows have changed, and is kept for that start.
@@ -111,6 +106,7 @@ class Runtime(metaclass=Slotted):
         machine: Machine,
         *,
         abilities: Abilities,
+        owner: Owner,
         config: Config,
         initial: Configuration | None,
         storage: LogStorage,
@@ -127,12 +123,8 @@ class Runtime(metaclass=Slotted):
         refuse_when_full: bool = False,
         backlog_seconds: float = 0.0,
     ) -> None:
-        self.cluster_id = self.parent_history_id = 0
-        self.was_bootstrapped = False
-        self.is_contested: Callable[[], bool] = lambda: False
-        self.landmarks: Callable[[], tuple[tuple[Index, Term, int], ...]] = tuple
-        self.incarnations: Callable[[], tuple[int, ...]] = tuple
-        self.gone: list[NodeId] = []
+        self.owner = owner
+        self.cluster_id = owner.cluster_id
         self.difference: Difference | None = None
         self.startup = startup = Startup()
         startup.require(Step.CATCH_UP, lambda: math.isfinite(self._reads.fresh_at) or self._reads.has_had_log)
@@ -144,7 +136,6 @@ class Runtime(metaclass=Slotted):
         self.on_overdue: Callable[[Any, Term], None] = lambda request, term: None
         self.is_left_to_caller: Callable[[Any, int], bool] = lambda request, losses: False
         self.explain_wait: Callable[[], str] = lambda: ""
-        self.explain_timeout: Callable[[], str] = lambda: ""
         self.has_requests = self.snapshot_at_close = False
         self._paused, self._paused_until = "", 0.0
         self._loop = loop = asyncio.get_running_loop()
@@ -206,7 +197,7 @@ class Runtime(metaclass=Slotted):
             is_left_to_caller=lambda request, losses: self.is_left_to_caller(request, losses),
             ended_with_transfer=lambda term: self.raft.ended_with_transfer(term),
             was_interrupted=self.interruptions.includes,
-            explain=lambda: self.explain_timeout() or self.explain_wait(),
+            explain=lambda: owner.explain_timeout() or self.explain_wait(),
             wake=self._wake,
         )
         self._reads = Reads(
@@ -223,7 +214,7 @@ class Runtime(metaclass=Slotted):
         rejoin."""
         self.configuration_observers: list[Callable[[Configuration], None]] = []
         """Called whenever a new configuration takes effect."""
-        self.reporter = Reporter(transport, self._clock, startup, self.failed, self.removed)
+        self.reporter = Reporter(transport, self._clock, startup, owner, self.failed, self.removed)
 
     # ---- Start and shutdown
 
@@ -344,12 +335,11 @@ class Runtime(metaclass=Slotted):
             abilities.unload,
         )
         number = host.random.getrandbits(48)
-        self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed)
-        self._changes.explain_timeout = lambda: self.explain_timeout()
+        self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed, self.owner)
         self._handovers = Handovers(raft, host, self._transport, self._conditions, self._changes, self.jobs)
         self._addresses = PeerAddresses(raft, self._transport, group, self._peers, self._settled)
         self.own_entry = OwnEntry(
-            raft, self._changes, self._addresses, self._peers, self._own, self.is_connected
+            raft, self._changes, self._addresses, self._peers, self._own, self.is_connected, self.owner
         )
         self._transport.connection_observers.append(self._events.connection)
         database = abilities.database
@@ -850,9 +840,7 @@ class Runtime(metaclass=Slotted):
     def status(self) -> Status:
         """Return how this member sees itself and the others. Raises `Stopped` before `start`."""
         paused = self._paused if self._is_paused() else ""
-        return self.reporter.status(
-            self._started(), self.cluster_id, self.difference, paused=paused, is_closed=self._closed
-        )
+        return self.reporter.status(self._started(), self.difference, paused=paused, is_closed=self._closed)
 
     def turning_points(self, since: str = "") -> EventHistory:
         """Return this member's cluster events, or only those after an `EventHistory.mark`."""

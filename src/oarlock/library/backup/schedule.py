@@ -317,7 +317,10 @@ class BackupSchedule:
     def _history(self) -> int:
         """Return the ID that names this cluster's backups, which may be provisional; 0 if there is none."""
         runtime = self._runtime
-        configuration, provisional = runtime.raft.committed_configuration, runtime.incarnations()
+        configuration, provisional = (
+            runtime.raft.committed_configuration,
+            runtime.owner.initial_incarnations(),
+        )
         if configuration.history or runtime.node_id not in configuration.ids:
             return logged_id(runtime.raft)
         if last := self._catalog.newest_of(*provisional):
@@ -344,7 +347,7 @@ class BackupSchedule:
         if newest is not None:
             send(self._runtime, Found(newest.name, self._origin.may_found), self._runtime.others)
         self._sharing.compare(reports, catalog, monotonic())
-        has_own = newest or catalog.newest_of(*self._runtime.incarnations())
+        has_own = newest or catalog.newest_of(*self._runtime.owner.initial_incarnations())
         self._is_stranger = not has_own and catalog.newest() is not None and self._was_bootstrapped_empty()
         footer = await store.call(store.footer_of, newest) if newest else None
         mistake = self._describe_unshared() or self._describe_lack_of_initial_members()
@@ -473,8 +476,8 @@ class BackupSchedule:
         self, source: BackupFile, history: int, counterpart: list[tuple[int, int, int]]
     ) -> None:
         store, extensions, began = self._store, self._machine.adapter.extensions, monotonic()
-        origin, landmarks = self._origin, (*counterpart, *self._runtime.landmarks())
-        provisional = self._runtime.incarnations()
+        origin, landmarks = self._origin, (*counterpart, *self._runtime.owner.landmarks())
+        provisional = self._runtime.owner.initial_incarnations()
         label = Label(
             int(time.time()),
             extensions.tenure.build,

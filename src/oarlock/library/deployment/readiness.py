@@ -193,7 +193,7 @@ class Readiness:
         existing = {
             each.id: member_name(runtime.raft, each.id)
             for each in runtime.configuration.members
-            if not is_lost_voter(each) and each.id not in runtime.gone
+            if not is_lost_voter(each) and each.id not in runtime.owner.gone()
         }
         if tenure.accepted_by and tenure.accepted_by not in existing:
             return (

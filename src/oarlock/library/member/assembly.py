@@ -313,12 +313,14 @@ class _Embedded(Application):
     def abilities(self, machine: Machine) -> Abilities:
         return self._machine.abilities(unload=self._assembly.unload)
 
+    def explain_timeout(self, runtime: Runtime) -> str:
+        return connection_problem(runtime)
+
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
         self._check_identity(runtime)
         warn_about_cluster(self._assembly.origin, runtime, is_new=self._is_new)
         if self._assembly.origin.bootstrap_expect and self._assembly.data_dir is not None:
             runtime.removed.add_done_callback(self._explain_removal)
-        runtime.explain_timeout = partial(connection_problem, runtime)
         loop = asyncio.get_running_loop()
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
         starvation = StarvationLog(runtime.status, is_shared=type_reference.in_member)
@@ -360,7 +362,7 @@ class _Embedded(Application):
         foreign = bootstrap is not None and runtime.cluster_id != bootstrap.cluster_id
         # A replacement's log is empty until its first data arrives, and its cluster may have superseded the
         # initial cluster.
-        has_joined = self._is_new or runtime.was_bootstrapped
+        has_joined = self._is_new or runtime.owner.was_bootstrapped
         if foreign and not has_joined and not runtime.raft.log.last_index:
             raise DataDirError(
                 f"{data_dir}: belongs to cluster {runtime.cluster_id:x}, which has different initial "

@@ -370,7 +370,7 @@ class RemoteService(Service):
             except RequestError as error:
                 problem = str(error)
             history_id = logged_id(runtime.raft)
-            if (news := (problem, history_id, runtime.leader_id, runtime.is_contested())) != announced:
+            if (news := (problem, history_id, runtime.leader_id, runtime.owner.is_contested())) != announced:
                 self._problem, announced = problem, news
                 self._has_served |= not problem
                 self._announce()
@@ -438,8 +438,8 @@ class RemoteService(Service):
                 self._urls.get(runtime.leader_id, ""),
                 self.frontend.machine.schema_checksum,
                 LEVEL,
-                runtime.parent_history_id,
-                runtime.is_contested(),
+                runtime.owner.parent_history_id,
+                runtime.owner.is_contested(),
                 self.frontend.interface_checksum,
             ),
         )

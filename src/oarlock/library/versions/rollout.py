@@ -184,7 +184,7 @@ class Rollout:
         try:
             await self._runtime.barrier(timeout)
         except RequestTimeout:
-            raise RequestTimeout(timeout, False, self._runtime.explain_timeout()) from None
+            raise RequestTimeout(timeout, False, self._runtime.owner.explain_timeout()) from None
         deadline = self._clock() + min(timeout, _PATIENCE_SECONDS)
         while self._machine.version < wanted:
             if self._common_version() >= wanted:
@@ -261,7 +261,7 @@ class Rollout:
         A member that returns with old code halts, so those that remain have to be a majority.
         """
         runtime, announced = self._runtime, self.announced()
-        present = {each: said for each, said in announced.items() if said or each not in runtime.gone}
+        present = {each: said for each, said in announced.items() if said or each not in runtime.owner.gone()}
         is_majority = agreed(runtime.configuration, dict.fromkeys(present, True), False)
         return present if is_majority else announced
 
