@@ -34,7 +34,7 @@ from tests.polling import PATIENCE, comes_true
 async def suspecting(path):
     """Start a member, wait until it asks for a new ID, and stop it at the end of the block."""
     node, entered = node_in(path), asyncio.Event()
-    node.on_state = lambda state: entered.set()
+    node._application.on_state = lambda state: entered.set()
     starting = asyncio.create_task(node.start())
     await asyncio.wait_for(entered.wait(), PATIENCE)
     assert node.state is State.SUSPECT
@@ -116,7 +116,7 @@ async def test_a_member_with_a_wrong_state_stays_out_of_service(tmp_path, monkey
     await make(tmp_path)
     node, states = node_in(tmp_path), []
     await node.start()
-    node.on_state = states.append
+    node._application.on_state = states.append
     recovering = asyncio.create_task(
         node.recover(SuspectDataError(SuspectData("it differs", cause=LossCause.DIVERGED)))
     )

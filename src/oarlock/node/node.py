@@ -9,7 +9,7 @@ the member's new ID. A member without a disk loses its data at every restart, an
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
@@ -124,26 +124,17 @@ class Node:
     Call `start`, then `recover` whenever `runtime.failed` is done, and finally `close`.
 
     Args:
-        describe: adds to the member's status, in any state.
+        application: the owner of this node. It opens the state machine, and learns of each change of `state`.
 
     Attributes:
         state: where the member is in its life cycle.
-        on_state: called when `state` changes, and while a start is held.
         runtime: runs the member. `runtime` is None until the member has loaded its log, and while the member
             is closed.
         instance: the member's components, as of the last time that it was opened.
     """
 
-    def __init__(
-        self,
-        settings: NodeSettings,
-        application: Application,
-        environment: Environment,
-        describe: Callable[[Status], Status] = lambda status: status,
-    ) -> None:
-        self._describe_more = describe
+    def __init__(self, settings: NodeSettings, application: Application, environment: Environment) -> None:
         self.state = State.STARTING
-        self.on_state: Callable[[State], object] = lambda state: None
         self.identity = MemberIds()
         self.runtime: Runtime | None = None
         self.instance: MemberInstance | None = None
@@ -337,7 +328,7 @@ class Node:
         if state is not self.state:
             invariant(state in rules.TRANSITIONS[self.state], f"no transition from {self.state} to {state}")
             self.state = state
-            self.on_state(state)
+            self._application.on_state(state)
 
     @asynccontextmanager
     async def _waiting_for(self, seconds: float | None) -> AsyncIterator[None]:
@@ -763,7 +754,7 @@ class Node:
 
     def hold(self, reason: str) -> bool:
         self._waiting = reason
-        self.on_state(self.state)  # a `Replica` begins to serve its status only then
+        self._application.on_state(self.state)  # a `Replica` begins to serve its status only then
         return not self._stopping
 
     def on_admitted(self) -> None:
@@ -788,7 +779,7 @@ class Node:
 
     def describe(self, status: Status) -> Status:
         """Add what this node and its application know to a status."""
-        return self._describe_more(self._with_life_cycle(status))
+        return self._application.describe(self._with_life_cycle(status))
 
     def _with_life_cycle(self, status: Status) -> Status:
         quarantined = tuple(

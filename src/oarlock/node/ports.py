@@ -15,12 +15,14 @@ from oarlock.errors import StorageError
 from oarlock.host.lookups import AddressInfo, look_up
 from oarlock.machine import Machine
 from oarlock.node.backup_bootstrap import Offer
+from oarlock.node.rules import State
 from oarlock.node.self_adding import VOTERS_DEFAULT, Callers
 from oarlock.raft import Config, Configuration, Member, NodeId
 from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.ports import Transport
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime.status import Status
 from oarlock.storage import DataDir, Files, RealFiles
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.joining import Ask
@@ -171,7 +173,7 @@ class HaltRequired(StorageError):
 
 
 class Application(ABC):
-    """A member's state machine, and the services around it.
+    """What a `Node` asks of its owner: a member's state machine, and the services around it.
 
     `open` and `serve` are called each time that the member is opened. Both methods register their cleanup on
     the exit stack `parts`.
@@ -200,6 +202,13 @@ class Application(ABC):
         its data.
         """
         return False
+
+    def on_state(self, state: State) -> None:  # noqa: B027
+        """Note that the member has entered a state of its life cycle, or that its start is held in one."""
+
+    def describe(self, status: Status) -> Status:
+        """Add to the member's status, in any state."""
+        return status
 
     def explain_timeout(self, runtime: Runtime) -> str:
         """Return the reason why commands and membership changes time out, or ""."""

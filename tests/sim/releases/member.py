@@ -34,7 +34,9 @@ class MixedMember(SimMember):
             made = given.host()
             return earlier(replace(made, trace=lambda event: made.trace(today(event))))
 
-        return View(kind(earlier(node._settings), self, earlier(replace(given, host=host))))
+        old = kind(earlier(node._settings), self, earlier(replace(given, host=host)))
+        old.on_state = self.on_state
+        return View(old)
 
     async def _make_transport(self, cluster_id: int, member_id: int, on_round_trip: Any) -> Any:
         transport = await super()._make_transport(cluster_id, member_id, on_round_trip)
@@ -46,8 +48,8 @@ class MixedMember(SimMember):
             self.transport = _Transport(transport)
         return transport
 
-    def _state_changed(self, state: Any) -> None:
-        super()._state_changed(today(state))
+    def on_state(self, state: Any) -> None:
+        super().on_state(today(state))
 
     def open(self, directory: Any, parts: AsyncExitStack) -> Any:
         if not self.is_earlier:

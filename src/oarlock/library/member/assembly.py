@@ -29,7 +29,7 @@ from oarlock.library.in_thread import in_thread
 from oarlock.library.member.argument_warnings import warn_about_cluster, warn_if_loopback
 from oarlock.library.member.handover import when_released
 from oarlock.library.member.listed_address import listed_host
-from oarlock.library.member.monitoring import Listen, MoreMetrics, serve_pages
+from oarlock.library.member.monitoring import Listen, MoreMetrics, Pages, serve_pages
 from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine
@@ -40,6 +40,7 @@ from oarlock.monitoring.pause_findings import StarvationLog
 from oarlock.node.node import Node
 from oarlock.node.parting import STOP_SECONDS
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
+from oarlock.node.rules import State
 from oarlock.node.self_adding import Callers
 from oarlock.raft import Config, Member
 from oarlock.runtime.abilities import Abilities
@@ -153,7 +154,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
 
         Args:
             parts: Collects the cleanup callbacks.
-            describe: See `Node`.
+            describe: See `Application.describe`.
 
         Raises:
             UsageError, StorageError: See `Replica.start`.
@@ -244,9 +245,10 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             surveys=True,
             backups=backups,
         )
-        node = Node(settings, _Embedded(self, machine), environment, describe)
+        application = _Embedded(self, machine, describe)
+        node = Node(settings, application, environment)
         async with AsyncExitStack() as opened:
-            pages = serve_pages(node, self.monitor, self.certificates, opened, metrics)
+            listen = application.prepare_pages(node, opened, metrics)
             try:
                 runtime = await node.start()
             except DataDirError as error:
@@ -256,7 +258,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                 raise
             opened.push_async_callback(node.close)
             parts.push_async_exit(opened.pop_all())
-        return runtime, pages
+        return runtime, listen
 
     async def _make_transport(
         self,
@@ -289,10 +291,26 @@ async def _keep_trimmed(archive: Archive) -> None:
 class _Embedded(Application):
     """Wraps an application's state machine, which cannot be reopened once it has applied an entry."""
 
-    def __init__(self, assembly: Assembly, machine: CheckedMachine) -> None:
+    def __init__(
+        self, assembly: Assembly, machine: CheckedMachine, describe: Callable[[Status], Status]
+    ) -> None:
         self._assembly = assembly
         self._machine = machine
+        self._describe = describe
+        self._pages: Pages | None = None
         self._is_new = False
+
+    def prepare_pages(self, node: Node, parts: AsyncExitStack, metrics: MoreMetrics) -> Listen:
+        """Prepare the monitoring server, which needs the node that was built with this application."""
+        self._pages = serve_pages(node, self._assembly.monitor, self._assembly.certificates, parts, metrics)
+        return partial(asyncio.sleep, 0) if self._pages is None else self._pages.listen
+
+    def on_state(self, state: State) -> None:
+        if self._pages is not None:
+            self._pages.begin()
+
+    def describe(self, status: Status) -> Status:
+        return self._describe(status)
 
     @property
     def can_reopen(self) -> bool:

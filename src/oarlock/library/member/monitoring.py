@@ -8,8 +8,8 @@ members from a single address.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
-from functools import cache, partial
-from typing import TYPE_CHECKING
+from functools import cache
+from typing import TYPE_CHECKING, NamedTuple
 
 from oarlock.errors import OarlockError, UsageError
 from oarlock.monitoring.health import Health, disk_problem, health_because, problem_of, stopped
@@ -45,10 +45,18 @@ type Listen = Callable[[], Awaitable[None]]
 """Waits until the monitoring server listens. Raises `UsageError` if its address cannot be used."""
 
 
+class Pages(NamedTuple):
+    """A monitoring server that does not listen yet."""
+
+    begin: Callable[[], object]
+    """Lets it listen in the background. Idempotent."""
+    listen: Listen
+
+
 def serve_pages(
     node: Node, address: Address | None, certificates: Certificates, parts: AsyncExitStack, more: MoreMetrics
-) -> Listen:
-    """Prepare the monitoring server, if configured. It starts listening once the member's startup blocks.
+) -> Pages | None:
+    """Prepare the monitoring server, if configured. It has to listen once the member's startup blocks.
 
     Listening earlier would fail while the previous process still holds the data directory and the address.
 
@@ -56,7 +64,7 @@ def serve_pages(
         parts: Collects the cleanup callbacks.
     """
     if address is None:
-        return partial(asyncio.sleep, 0)
+        return None
     try:
         from oarlock.monitoring.listener import page_server
     except ModuleNotFoundError as error:
@@ -80,8 +88,7 @@ def serve_pages(
         except OSError as error:
             raise UsageError(f"monitor: cannot listen on {address}: {listen_problem(error)}") from None
 
-    node.on_state = lambda state: listening()
-    return listen
+    return Pages(listening, listen)
 
 
 def check_health(get_status: Callable[[], Status]) -> Health:

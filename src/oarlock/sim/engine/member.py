@@ -338,7 +338,6 @@ class SimMember(Application):
         try:
             await asyncio.sleep(self.disk.seconds())
             self.node = node = self._make_node(loop)
-            node.on_state = self._state_changed
             stopping.add_done_callback(lambda _: node.stop())
             runtime: Runtime | None = await node.start()
             while runtime is not None:
@@ -426,7 +425,7 @@ class SimMember(Application):
         self.transport.handshaker.unlogged_renewals = self.parameters.unlogged_renewals
         return self.transport
 
-    def _state_changed(self, state: State) -> None:
+    def on_state(self, state: State) -> None:
         self.runtime = None
         if state is State.SERVING and self.node is not None and self.node.instance is not None:
             self.storage = cast(DiskStorage, self.node.instance.storage)
