@@ -108,7 +108,7 @@ async def test_a_session_runs_a_command_once_across_a_restart(tmp_path: Path, sn
             assert await replica.upgrade() == 1
             with pytest.raises(oarlock.CommandFailed, match="ValueError: empty"):
                 await replica.submit(b"")
-            replica._access.running().snapshot_at_close = snapshot
+            replica._access.running().set_snapshot_at_close(snapshot)
         async with oarlock.Replica(Journal(disk), **options) as replica:
             assert await replica.resume_session(session.id, 1).submit(b"abc") == 3
             assert await replica.submit(b"d") == 4

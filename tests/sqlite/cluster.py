@@ -30,5 +30,5 @@ class Cluster:
 
 
 async def close_without_snapshot(replica: Any) -> None:
-    replica._access.running().snapshot_at_close = False
+    replica._access.running().set_snapshot_at_close(False)
     await replica.close()

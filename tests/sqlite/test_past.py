@@ -107,7 +107,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
                 replica.submit(command)
             replica.submit(Diary.store, 300_000)
             replica.submit(Diary.pay, 7)
-            replica._replica._access.started().snapshot_at_close = False
+            replica._replica._access.started().set_snapshot_at_close(False)
     return data
 
 

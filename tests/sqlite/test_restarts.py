@@ -214,8 +214,10 @@ async def test_a_member_in_trouble_keeps_nothing(
     elif trouble == "halt":
         runtime.halt(oarlock.OarlockError("its state differs"))
     elif trouble == "difference":
-        runtime.difference = oarlock.runtime.status.Difference(
-            command="", index=1, state=True, members=(("a",), ("b",)), wrong=False
+        runtime.set_difference(
+            oarlock.runtime.status.Difference(
+                command="", index=1, state=True, members=(("a",), ("b",)), wrong=False
+            )
         )
     elif trouble == "lost write":
         monkeypatch.setattr(replica._adapter.backend.store.copy.write_back, "check", fail)
@@ -376,8 +378,8 @@ async def test_only_rows_that_another_member_shares_enter_the_last_snapshot_of_a
 ) -> None:
     replica = await cluster.start(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
-    replica._access.running().difference = oarlock.runtime.status.Difference(
-        command="", index=1, state=True, members=groups, wrong=False
+    replica._access.running().set_difference(
+        oarlock.runtime.status.Difference(command="", index=1, state=True, members=groups, wrong=False)
     )
     await replica.close()
     is_shared = len(groups[0]) > 1

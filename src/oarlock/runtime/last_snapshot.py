@@ -73,7 +73,7 @@ class LastSnapshot:
         """Write a snapshot if the next start needs one. The state has to be sound, and must not change.
 
         Args:
-            is_wanted: see `Runtime.snapshot_at_close`.
+            is_wanted: see `Runtime.set_snapshot_at_close`.
         """
         snapshots.is_hurried = True
         if self._keeper is not None:

@@ -84,7 +84,6 @@ class Runtime(metaclass=Slotted):
 
     Attributes:
         cluster_id: see `Owner`.
-        difference: the first difference between the replicas of the state machine, if one was found.
         reporter: assembles the status.
         startup: the conditions that finish the start of this member, and make it healthy.
         is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
@@ -97,8 +96,6 @@ class Runtime(metaclass=Slotted):
         departure: what is known about this member's coming stop.
         interruptions: the commands that were running when leaders began to stop.
         has_requests: whether this member was given a client's command since its start.
-        snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing. A
-            database only gets one if its rows have changed, and is kept for that start.
     """
 
     def __init__(
@@ -125,7 +122,7 @@ class Runtime(metaclass=Slotted):
     ) -> None:
         self.owner = owner
         self.cluster_id = owner.cluster_id
-        self.difference: Difference | None = None
+        self._difference: Difference | None = None
         self.startup = startup = Startup()
         startup.require(Step.CATCH_UP, lambda: math.isfinite(self._reads.fresh_at) or self._reads.has_had_log)
         startup.require(Step.PUBLISH, lambda: self.own_entry.unpublished is None)
@@ -136,7 +133,7 @@ class Runtime(metaclass=Slotted):
         self.on_overdue: Callable[[Any, Term], None] = lambda request, term: None
         self.is_left_to_caller: Callable[[Any, int], bool] = lambda request, losses: False
         self.explain_wait: Callable[[], str] = lambda: ""
-        self.has_requests = self.snapshot_at_close = False
+        self.has_requests = self._snapshot_at_close = False
         self._paused, self._paused_until = "", 0.0
         self._loop = loop = asyncio.get_running_loop()
         self._machine, self._abilities = machine, abilities
@@ -393,7 +390,7 @@ class Runtime(metaclass=Slotted):
         self._conditions.close()
         if self._ready_loop is not None:
             is_active = self.sequencer is not None and self.sequencer.is_active
-            drain = self._drain if self.snapshot_at_close and is_active else None
+            drain = self._drain if self._snapshot_at_close and is_active else None
             try:
                 await self._stop_participating(drain)
             finally:  # The caller may lose its patience.
@@ -440,18 +437,18 @@ class Runtime(metaclass=Slotted):
         if self._is_sound():
             self._proposals.close()  # callers need not wait for the snapshot
             self._reads.close()
-            await self._last_snapshot.write(self._snapshots, is_wanted=self.snapshot_at_close)
+            await self._last_snapshot.write(self._snapshots, is_wanted=self._snapshot_at_close)
 
     def _differs_from_all(self) -> bool:
         """Whether the members differ, and no other one has this member's state."""
-        if self.difference is None or self.difference.settled:
+        if self._difference is None or self._difference.settled:
             return False
-        return (member_name(self.raft, self.node_id),) in self.difference.members
+        return (member_name(self.raft, self.node_id),) in self._difference.members
 
     async def _keep_state(self) -> None:
         """Leave a database to the next start, unless there is any doubt about it."""
-        is_disputed = self.difference is not None and not self.difference.settled
-        if self.snapshot_at_close and self._is_sound() and not is_disputed:
+        is_disputed = self._difference is not None and not self._difference.settled
+        if self._snapshot_at_close and self._is_sound() and not is_disputed:
             await self._last_snapshot.keep_state(self._snapshots.newest, self.in_thread)
 
     # ---- Requests
@@ -755,6 +752,26 @@ class Runtime(metaclass=Slotted):
         """Report whether the state machine may be corrupt, so that peers prefer other members' snapshots."""
         self.raft.set_unverified(in_doubt)
 
+    def set_snapshot_at_close(self, is_wanted: bool) -> None:
+        """Say whether `close` writes a snapshot, so that the next start replays nothing. By default, not.
+
+        A database only gets one if its rows have changed, and is kept for that start.
+        """
+        self._snapshot_at_close = is_wanted
+
+    @property
+    def snapshot_at_close(self) -> bool:
+        return self._snapshot_at_close
+
+    def set_difference(self, difference: Difference) -> None:
+        """Report that the replicas of the state machine differ, or what has become of that."""
+        self._difference = difference
+
+    @property
+    def difference(self) -> Difference | None:
+        """The first difference between the replicas of the state machine, if one was found."""
+        return self._difference
+
     def leave(self, error: OarlockError) -> None:
         """Stop this member because of an error, after transferring its leadership."""
 
@@ -840,7 +857,7 @@ class Runtime(metaclass=Slotted):
     def status(self) -> Status:
         """Return how this member sees itself and the others. Raises `Stopped` before `start`."""
         paused = self._paused if self._is_paused() else ""
-        return self.reporter.status(self._started(), self.difference, paused=paused, is_closed=self._closed)
+        return self.reporter.status(self._started(), self._difference, paused=paused, is_closed=self._closed)
 
     def turning_points(self, since: str = "") -> EventHistory:
         """Return this member's cluster events, or only those after an `EventHistory.mark`."""

@@ -642,7 +642,7 @@ class ReplicaCheck:
     def _mark(self, **fields: bool) -> None:
         """Change the difference that the status shows, if there is one."""
         if self._runtime.difference is not None:
-            self._runtime.difference = msgspec.structs.replace(self._runtime.difference, **fields)
+            self._runtime.set_difference(msgspec.structs.replace(self._runtime.difference, **fields))
 
     def _report(
         self, command: str, index: int, values: Mapping[NodeId, int], *, keys: Sequence[SumKey] = ()
@@ -657,7 +657,7 @@ class ReplicaCheck:
         found = Difference(command=command, index=index, state=state, members=tuple(members), wrong=False)
         earlier = self._runtime.difference
         if earlier is None or earlier.settled or (earlier.state and not state and index <= earlier.index):
-            self._runtime.difference = msgspec.structs.replace(found, wrong=not self.trusted.is_set())
+            self._runtime.set_difference(msgspec.structs.replace(found, wrong=not self.trusted.is_set()))
         elif state:
             return
         self._latest_mismatch = found.text

@@ -134,7 +134,7 @@ class Safeguards:
             tasks.spawn(snapshots.write_in_pauses)
             handlers = {**admin_handlers, "omissions": self._omissions}
             tasks.spawn(partial(serve_requests, self._data_dir, handlers))
-        runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
+        runtime.set_snapshot_at_close(self._data_dir is not None and self._machine.can_snapshot)
         parts.callback(snapshots.prepare_close)
 
     async def _replay(self, stand_by: Callable[[], None]) -> None:

@@ -75,7 +75,7 @@ class SnapshotTiming:
         """Decide what the next start will need. Call this before the runtime closes."""
         runtime, adapter, keeper = self._runtime, self._machine.adapter, self._machine.adapter.backend.keeper
         execution, self._machine.closing = adapter.execution, True
-        runtime.snapshot_at_close &= self.may_snapshot()
+        runtime.set_snapshot_at_close(self.may_snapshot() and runtime.snapshot_at_close)
         if not execution.replay_runs_code and self.covered() >= execution.code_needed_until:
             self._keep_way_back()
             return  # Any code can replay this log, and the checksums would copy the whole database.

@@ -151,7 +151,7 @@ class MachineWorkload:
         if member.runtime is not None:
             self._timers.start(member, member.runtime, replica, has_tables=bool(self._schema))
         if member.runtime is not None and self.upgrade is not None:
-            member.runtime.snapshot_at_close = replica.can_snapshot
+            member.runtime.set_snapshot_at_close(replica.can_snapshot)
         if self.upgrade is not None and not replica.is_old:
             self.upgrade.ran_new.add(member.id)
 

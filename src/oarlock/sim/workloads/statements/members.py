@@ -65,7 +65,7 @@ class LedgerMember(BuildMember):
     def prepare_close(self) -> None:
         """Stop as a member with a data directory does, which the components lack here."""
         if self.runtime is not None:
-            self.runtime.snapshot_at_close = True
+            self.runtime.set_snapshot_at_close(True)
             self.components.safeguards.snapshots.prepare_close()
 
     def digest(self) -> bytes | None:
