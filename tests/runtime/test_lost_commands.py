@@ -8,7 +8,7 @@ import pytest
 import oarlock
 from oarlock.library.remote.messages import Result
 from oarlock.library.remote.protocol.conversation import Conversation
-from oarlock.machine.lost_commands import lost_error
+from oarlock.lost_commands import lost_error
 from oarlock.runtime.proposals import Proposals
 from tests.library.remote.test_protocol import ADD, CLOSES, Scripted, finish, opened
 from tests.runtime.test_proposals import ORIGIN, OTHER, World

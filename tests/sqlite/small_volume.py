@@ -67,6 +67,7 @@ async def delete_and_restart(volume: Path, url: str, mebibytes: int, sql: str) -
         await replica.submit(Events.run, sql)
         await replica.backup(backup)
         assert backup.stat().st_size < 100_000
+        # The next start replays the log, as after a crash.
         replica._access.running().set_snapshot_at_close(False)
     for count in range(2):
         async with member(volume, url) as replica:

@@ -18,8 +18,8 @@ from oarlock.errors import (
     WrongVersion,
     with_code,
 )
+from oarlock.lost_commands import pause_after
 from oarlock.machine.built_in.sessions import Refused
-from oarlock.machine.lost_commands import pause_after
 
 ATTEMPT_SECONDS = 2.0
 """How long to wait for a response before retrying a command."""

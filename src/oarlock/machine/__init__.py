@@ -13,8 +13,8 @@ other in one direction, which ARCHITECTURE.md shows.
 command can affect. `context` fixes the context variables with which the application's code runs. `loans` lets
 a command go on changing what it has stored in a battery. `annotations` and `instructions` read a class's
 annotations and a function's bytecode. `direct_calls` and `fingerprints` detect bugs of the application, and
-`tracebacks` keeps failures from holding memory. `byte_commands` has what callers need of a `Machine`, and
-`lost_commands` how soon they retry. `observers` has what a member can hear from its adapter.
+`tracebacks` keeps failures from holding memory. `byte_commands` has what callers need of a `Machine`.
+`observers` has what a member can hear from its adapter.
 """
 
 from typing import TYPE_CHECKING

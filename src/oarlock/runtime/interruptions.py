@@ -1,7 +1,7 @@
 """`Interruptions`: tells the members which command was running when a leader began to stop.
 
 That command may have caused the stop, for example through a watchdog that answers its growth with SIGTERM. So
-it counts as lost although the handover is planned: see `oarlock.machine.lost_commands`. The notice is an
+it counts as lost although the handover is planned: see `oarlock.lost_commands`. The notice is an
 out-of-band message. If it does not arrive, the command is sent again at once, like those that only waited.
 """
 

@@ -16,7 +16,7 @@ it is safe to send it again. The outcome of a proposal is unknown if the caller 
 was sent. The outcome is also unknown if this member installs a snapshot that may include the proposal.
 
 A proposal that is lost for the second time waits before it is sent again, and later ones pass it: see
-`oarlock.machine.lost_commands`. A leadership transfer is only a loss for a command that a stop interrupts.
+`oarlock.lost_commands`. A leadership transfer is only a loss for a command that a stop interrupts.
 
 Consecutive proposals with the same timeout form a group (a *bundle*), which grows until it is sent or reaches
 the batch size limit. All proposals in a group are queued, sent and completed together, which saves
@@ -45,8 +45,8 @@ from oarlock.errors import (
     UsageError,
     invariant,
 )
+from oarlock.lost_commands import lost_error, pause_after
 from oarlock.machine import Command
-from oarlock.machine.lost_commands import lost_error, pause_after
 from oarlock.raft import Entry, Raft
 from oarlock.raft.types import COMMAND, NOBODY, Term
 from oarlock.runtime.deadlines import DeadlineTimer, report

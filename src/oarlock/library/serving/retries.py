@@ -10,7 +10,7 @@ retry takes its turn, and its caller gets the outcome of whichever attempt is ap
 
 If a first attempt is lost with its leader, the member itself sends it to the next leader, so that commands
 stay in order. It reports any further loss to the session, which pauses before it retries: see
-`oarlock.machine.lost_commands`. After a leadership transfer, the member sends every attempt again, including
+`oarlock.lost_commands`. After a leadership transfer, the member sends every attempt again, including
 a retry, unless the leader's stop has interrupted it.
 """
 
