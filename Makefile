@@ -38,7 +38,7 @@ $(BIN)/pip:
 	@$(call require_python,$(PYTHON),Name another one: make PYTHON=python$(PYTHON_VERSION) $(MAKECMDGOALS))
 	$(PYTHON) -m venv --clear $(VENV)
 
-# The demo needs only the package and its dependencies.
+# The demo needs only the package, without any extra. requirements/dev.txt has the packages of the extras.
 $(INSTALLED): pyproject.toml requirements/dev.txt | $(BIN)/pip
 	@$(call require_python,$(BIN)/python,Delete $(VENV) and try again.)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint requirements/dev.txt --editable .
@@ -98,7 +98,7 @@ $(WINDOWS)/.ready: $(READY) tests/systems/wine8/bcryptprimitives.def tests/syste
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --target $(WINDOWS)/python/Lib/site-packages \
 	  --platform win_amd64 --python-version $(WINDOWS_PYTHON) --only-binary=:all: colorama tzdata \
 	  $$(sed -n '/^# Run-time/,/^# Tests/p' requirements/dev.txt | grep -vE '#|uvloop') \
-	  $$(grep -E '^(alembic|attrs|django|gevent|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
+	  $$(grep -E '^(alembic|attrs|django|gevent|hypothesis|pytest(-asyncio|-timeout)?|sqlalchemy)==' requirements/dev.txt)
 	$(LD) -m i386pep --shared --entry 0 -o $(WINDOWS)/python/bcryptprimitives.dll tests/systems/wine8/bcryptprimitives.def
 	cp tests/systems/wine8/sitecustomize.py $(WINDOWS)/python/Lib/site-packages
 	@touch $@

@@ -7,7 +7,7 @@
 FROM python:3.15-slim AS build
 COPY pyproject.toml README.md LICENSE /source/
 COPY src /source/src
-RUN python -m venv /opt/oarlock && /opt/oarlock/bin/pip install --no-cache-dir /source
+RUN python -m venv /opt/oarlock && /opt/oarlock/bin/pip install --no-cache-dir '/source[etcd]'
 
 FROM python:3.15-slim
 COPY --from=build /opt/oarlock /opt/oarlock

@@ -1,9 +1,9 @@
 """Check the package as users get it: build the wheel, install it outside the checkout, and test it.
 
 There are two lanes. One has the newest dependencies that pip resolves, and the other the lowest that
-pyproject.toml declares. Both run the demo and a growing store. The newest also runs the guides' programs with
-only the two dependencies that a replica needs. The lowest also runs the tests of `oarlock.flask`, which uses
-private attributes of SQLAlchemy.
+pyproject.toml declares. Both run the server's demo and a growing store. Before that, the newest runs the
+guides' programs and the library's commands without any extra. The lowest also runs the tests of
+`oarlock.flask`, which uses private attributes of SQLAlchemy.
 
 With `--full`, both also run the tests of `make test` that a dependency can affect, and the newest runs
 `benchmarks/cliffs.py`. It leaves out the tests if its versions are those on which `make test` runs anyway.
@@ -26,9 +26,7 @@ from oarlock.server.processes import PortReservation
 
 ROOT = Path(__file__).resolve().parent.parent
 DEVELOPMENT_PACKAGES = Path(sysconfig.get_path("purelib"))
-LIGHT = ("msgspec", "fastcrc")
-"""The only dependencies of `Replica`, the batteries and `storm`, as listed in docs/guide/install.md."""
-EXTRAS = ("backups", "celery", "discovery", "django", "flask", "pydantic", "sqlalchemy")
+EXTRAS = ("backups", "celery", "discovery", "django", "etcd", "flask", "pydantic", "sqlalchemy")
 INDEPENDENT = ("lab", "linearizability", "model", "raft", "runtime", "sim", "test_architecture.py")
 """The lanes leave out these tests, whose code uses a dependency only in ways that the others cover."""
 FOREIGN_STUBS = ("integration/test_clients.py",)
@@ -78,7 +76,8 @@ def programs(page: str) -> list[str]:
 
 
 def try_library(python: Path, directory: Path) -> None:
-    """Run programs that use a replica, the batteries, `oarlock.sync` and the fixture `storm`."""
+    """Run programs that use a replica, the batteries, `oarlock.sync`, `storm` and the commands."""
+    run(python, shutil.copy(ROOT / "tests/without_etcd.py", directory), cwd=directory)
     for page in ("docs/guide/library/batteries.md", "docs/guide/library/sync.md"):
         for number, code in enumerate(programs(page)):
             if "Replica(" in code:
@@ -197,10 +196,9 @@ def run_tests(python: Path, *selection: str) -> None:
 def check_newest(wheel: Path, directory: Path, *, is_full: bool) -> None:
     python, trial = new_environment(directory / "newest"), directory / "trial"
     trial.mkdir()
-    install(python, "pytest")
-    install(python, "--no-deps", wheel, *LIGHT)
+    install(python, wheel, "pytest")
     try_library(python, trial)
-    install(python, wheel)
+    install(python, f"{wheel}[etcd]")
     run(sys.executable, "-m", "pip", "--python", python, "check", cwd=directory)
     print(run(python.with_name("oarlock"), "version", cwd=directory), end="")
     try_server(python, trial)

@@ -71,7 +71,7 @@ jobs:
         with:
           python-version-file: .python-version
       - run: >-
-          pip install --constraint requirements/dev.txt --editable . alembic attrs django dnspython fsspec
+          pip install --constraint requirements/dev.txt --editable ".[etcd]" alembic attrs django dnspython fsspec
           gevent hypothesis pytest pytest-asyncio pytest-timeout sqlalchemy tzdata
       - run: python -m pytest -q -rsfE "@tests/systems/windows_release.txt"
         env:
