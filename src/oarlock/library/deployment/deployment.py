@@ -111,6 +111,7 @@ class Deployment:
             self._tunnels,
             self._readiness.obstacle,
             self.switch.awaits_first_build,
+            self._frontend.admission.wake,
         )
         subscribe(runtime, Segment, self._tunnels.receive)
         subscribe(runtime, Acceptance, self._log_acceptance)

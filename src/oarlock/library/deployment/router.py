@@ -91,6 +91,7 @@ class Router:
     Args:
         obstacle: Returns why a call may have timed out.
         awaits_first_build: Returns whether a new cluster has yet to log its build, for which commands wait.
+        wake: Called when a command that had to wait may have a route.
     """
 
     def __init__(
@@ -100,6 +101,7 @@ class Router:
         tunnels: Tunnels,
         obstacle: Callable[[], str],
         awaits_first_build: Callable[[], bool],
+        wake: Callable[[], None],
     ) -> None:
         self._roster, self._runtime, self._machine, self._tunnels = roster, roster.runtime, machine, tunnels
         self.obstacle, self._awaits_first_build = obstacle, awaits_first_build
@@ -107,7 +109,7 @@ class Router:
         checksum, describe_class = interface_checksum(machine.commands), machine.commands.describe
         self._seen = Seen(SchemaGuard(checksum, describe_class, machine.code_version, is_member=True))
         self._link: PeerLink | None = None
-        self.wake: Callable[[], None] = lambda: None
+        self._wake = wake
         self._route: Route = 0
         self.direct: int | None = None
         self._settled_in: Tenure | None = None
@@ -149,7 +151,7 @@ class Router:
 
     def update(self) -> None:
         """Follow a `Roster.update`."""
-        self.wake()
+        self._wake()
         self._update_shortcuts()
         is_local = self.is_local
         if self._link is not None:
@@ -175,7 +177,7 @@ class Router:
     def close(self) -> None:
         """Fail the calls that wait or are forwarded with `Stopped`. Idempotent."""
         self._is_closed, self.direct = True, None
-        self.wake()
+        self._wake()
         if self._link is not None:
             self._link.abort()
 
@@ -238,7 +240,7 @@ class Router:
         """Note that a command can no longer be overtaken."""
         self.in_flight -= ticket.is_stamped
         if not self.in_flight:
-            self.wake()
+            self._wake()
 
     def explained(self, error: BaseException, ticket: Ticket) -> BaseException:
         if isinstance(error, RequestTimeout) and (why := self.obstacle()):

@@ -317,8 +317,6 @@ class Admission:
         self._sweep = self._sweep or self._loop.call_later(_SWEEP_SECONDS, self._start_timers)
         if ticket.deadline <= self._loop.time() + _SWEEP_SECONDS:
             ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
-        if self._reads.router is not None:
-            self._reads.router.wake = self.wake
         self._start_prerequisite(ticket)
         self.wake()
 

@@ -35,8 +35,6 @@ def is_void(error: BaseException, name: str, stamp: int) -> bool:
 class Routing(Protocol):
     """Runs each call on this member if its build is in force, and forwards it otherwise."""
 
-    wake: Callable[[], None]
-    """Called when a command that had to wait may have a route."""
     direct: int | None
     """The stamp with which a command can be proposed here without asking `route_of`, if any.
 
