@@ -1,9 +1,10 @@
 """How much memory this process has, and how much more it can get, on Linux."""
 
 import math
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+
+from oarlock.host.cgroups import cgroup_directories
 
 _CGROUP_FILES = {
     "": ("memory.max", "memory.current", "inactive_file"),
@@ -24,21 +25,12 @@ def available_bytes(root: Path = Path("/")) -> float:
     rooms = [math.inf]
     with suppress(OSError, KeyError, ValueError):
         rooms.append(_numbers(root / "proc/meminfo")["MemAvailable:"] << 10)
-    with suppress(OSError, ValueError):
-        for line in (root / "proc/self/cgroup").read_text().splitlines():
-            _, controller, group = line.split(":", 2)
-            if controller in _CGROUP_FILES:
-                rooms += _rooms_in(root / "sys/fs/cgroup" / controller, group, *_CGROUP_FILES[controller])
-    return min(rooms)
-
-
-def _rooms_in(mount: Path, group: str, limit: str, usage: str, reclaimable: str) -> Iterator[int]:
-    """Yield the room in a cgroup and in those above it. A container sees its own cgroup as the topmost."""
-    own = Path(group.lstrip("/"))
-    for directory in (mount / each for each in (own, *own.parents)):
+    for controller, directory in cgroup_directories(root, _CGROUP_FILES):
+        limit, usage, reclaimable = _CGROUP_FILES[controller]
         with suppress(OSError, ValueError):  # It has no limit, or is not visible.
             room = int((directory / limit).read_text()) - int((directory / usage).read_text())
-            yield room + _numbers(directory / "memory.stat").get(reclaimable, 0)
+            rooms.append(room + _numbers(directory / "memory.stat").get(reclaimable, 0))
+    return min(rooms)
 
 
 def _numbers(path: Path) -> dict[str, int]:
