@@ -44,7 +44,7 @@ _RELIST_SECONDS = 60.0
 _WAITING_MAX = 1000
 
 
-class Reach(msgspec.Struct, frozen=True):
+class ShippedExtent(msgspec.Struct, frozen=True):
     """How far the pieces go.
 
     Attributes:
@@ -57,18 +57,18 @@ class Reach(msgspec.Struct, frozen=True):
     code: int = 0
     code_until: int = 0
 
-    def after(self, piece: ListedPiece) -> Reach:
+    def after(self, piece: ListedPiece) -> ShippedExtent:
         if piece.last <= self.index:
             return self
         gap = max(self.gap_for(piece.code), piece.first - 1 if piece.first > self.index + 1 else 0)
         code = (piece.code, piece.last) if piece.code else (self.code, self.code_until)
-        return Reach(piece.last, gap, *code)
+        return ShippedExtent(piece.last, gap, *code)
 
     def gap_for(self, code: int) -> int:
         """Return the index that a backup needs if some code runs the next commands."""
         return max(self.gap, self.code_until) if code not in (0, self.code) else self.gap
 
-    def merged(self, other: Reach) -> Reach:
+    def merged(self, other: ShippedExtent) -> ShippedExtent:
         further = other if other.index > self.index else self
         return msgspec.structs.replace(further, gap=max(self.gap, other.gap))
 
@@ -77,7 +77,7 @@ class Shipped(msgspec.Struct, frozen=True, tag="log-shipped"):
     """An out-of-band message that follows each piece."""
 
     history: int
-    reach: Reach
+    reach: ShippedExtent
 
 
 class LogShipper:
@@ -102,7 +102,7 @@ class LogShipper:
         self._runtime, self._machine, self._seconds, self._newest = runtime, machine, seconds, newest
         self._store = BackupStore(location)  # The schedule's may be busy with a backup for a long time.
         self._tail = LogTail(runtime.raft.log)
-        self._reach, self._history = Reach(), 0
+        self._reach, self._history = ShippedExtent(), 0
         self._listed_at: float | None = None
         self._waiting: deque[tuple[int, float]] = deque()
         """The indexes of commands that the store lacks, each with the time at which it was noticed."""
@@ -122,7 +122,11 @@ class LogShipper:
     def _follow_history(self) -> Listed | None:
         """Return the newest backup. The pieces begin anew once a history ID replaces a provisional one."""
         if (newest := self._newest()) is not None and newest.history != self._history:
-            self._history, self._reach, self._listed_at = newest.history, Reach(newest.log_index), None
+            self._history, self._reach, self._listed_at = (
+                newest.history,
+                ShippedExtent(newest.log_index),
+                None,
+            )
         return newest
 
     @property
@@ -222,7 +226,7 @@ class LogShipper:
         pieces = await store.call(store.pieces_after, newest._replace(log_index=after))
         if any(each.last > runtime.commit_index for each in pieces):
             await runtime.configuration_barrier()
-        reach, foreign = Reach(newest.log_index), list[ListedPiece]()
+        reach, foreign = ShippedExtent(newest.log_index), list[ListedPiece]()
         for each in pieces:
             if self._is_foreign(each):
                 foreign.append(each)
