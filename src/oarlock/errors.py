@@ -268,6 +268,18 @@ class SnapshotUnavailable(OarlockError):
     _code = "snapshot_unavailable"
 
 
+_NOTHING_DONE = "; nothing was done"
+_IT_IS_UNKNOWN = "; it may still be applied"
+_COMMAND_IS_UNKNOWN = "; the command may still be applied"
+
+
+def without_outcome(message: str) -> str:
+    """Return the message of a `RequestError` without its command's outcome, to explain other requests."""
+    for outcome in (_NOTHING_DONE, _IT_IS_UNKNOWN, _COMMAND_IS_UNKNOWN):
+        message = message.replace(outcome, "")
+    return message
+
+
 class RequestError(OarlockError):
     """A command or query did not succeed.
 
@@ -324,11 +336,10 @@ class RequestTimeout(RequestError):
     def __init__(self, seconds: float, outcome_unknown: bool, why: str = "") -> None:
         self.seconds = seconds
         self.outcome_unknown = outcome_unknown
-        outcome = "it may still be applied" if outcome_unknown else "nothing was done"
+        outcome = _IT_IS_UNKNOWN if outcome_unknown else _NOTHING_DONE
         # The reason may be the text of another request's timeout, whose outcome is not this one's.
-        why = why.replace("; it may still be applied", "").replace("; nothing was done", "")
-        self._why = why
-        super().__init__(f"{self._what} within {seconds:g} s; {outcome}" + (f": {why}" if why else ""))
+        self._why = why = without_outcome(why)
+        super().__init__(f"{self._what} within {seconds:g} s{outcome}" + (f": {why}" if why else ""))
 
 
 class LockHeld(RequestTimeout):
@@ -450,7 +461,7 @@ class Stopped(RequestError):
 
     def __init__(self, message: str = "the replica has stopped", outcome_unknown: bool = False) -> None:
         self.outcome_unknown = outcome_unknown
-        super().__init__(f"{message}; the command may still be applied" if outcome_unknown else message)
+        super().__init__(message + _COMMAND_IS_UNKNOWN if outcome_unknown else message)
 
 
 class ConditionFailed(OarlockError):

@@ -1,12 +1,11 @@
 """The buttons of the page. Each says what the operator has seen, and is refused if that no longer holds."""
 
 import asyncio
-import re
 from typing import Annotated, Any, Literal
 
 import msgspec
 
-from oarlock.errors import OarlockError, RequestError, UsageError
+from oarlock.errors import OarlockError, RequestError, UsageError, without_outcome
 from oarlock.library.named.client.queue_handles import NamedQueue
 from oarlock.library.named.state.job_queue import JobState
 from oarlock.library.remote.client import Cluster
@@ -18,8 +17,6 @@ from oarlock.ready.wording import counted
 _AT_ONCE = 100
 """How many jobs are changed concurrently, so that their commands share a write to the log."""
 
-_OUTCOME = re.compile(r"; (nothing was done|(it|the command) may still be applied)")
-"""What an error says about its own command, which need not hold for the others of an action."""
 
 _Verb = Literal["retried", "made available", "deleted"]
 _Ids = Annotated[list[str], msgspec.Meta(max_length=DEAD_MAX)]
@@ -121,4 +118,4 @@ def _describe_interruption(verb: _Verb, done: int, chosen: int, errors: list[Bas
     if unknown:
         outcomes.append(f"{unknown:,} may still be {verb}")
     outcome = f"of {counted(chosen, 'dead letter')}, {' and '.join(outcomes)}"
-    return f"{outcome if outcomes else f'nothing was {verb}'}: {_OUTCOME.sub('', str(errors[0]))}"
+    return f"{outcome if outcomes else f'nothing was {verb}'}: {without_outcome(str(errors[0]))}"
