@@ -8,7 +8,7 @@ import logging
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -32,6 +32,7 @@ from oarlock.machine.values.calls import MethodSignature, decode_call, spec_of
 from oarlock.machine.values.generics import hints_of
 from oarlock.sim.machine_tests.canonical_form import show
 from oarlock.sim.machine_tests.operations import Method, Operations, arguments_by_types
+from oarlock.sim.machine_tests.quiet import quiet
 from oarlock.sim.machine_tests.values import values_of
 
 _DRAWS = 60
@@ -92,7 +93,12 @@ def refused_calls(
         with suppress(Exception):  # The simulation reports a function that fails to draw.
             method, arguments = asked.draw(rng)
             examples.setdefault(method.__name__, []).append(arguments)
-    with _quiet(), closing(MachineAdapter(old())) as before, closing(MachineAdapter(new())) as after:
+    # The checks log advice that is meant for a real caller.
+    with (
+        quiet(logging.WARNING),
+        closing(MachineAdapter(old())) as before,
+        closing(MachineAdapter(new())) as after,
+    ):
         for adapter in (before, after):
             adapter.backend.open(None, is_new=True)
             adapter.extensions.enable(LEVEL)
@@ -105,18 +111,6 @@ def refused_calls(
             for name, refusal in way.refusals(examples, rng):
                 found.setdefault(name, []).append(refusal)
     return {name: _warning(name, refusals) for name, refusals in found.items()}
-
-
-@contextmanager
-def _quiet() -> Iterator[None]:
-    """Keep the advice that the checks log for a real caller out of the test's output."""
-    logger = logging.getLogger("oarlock")
-    level = logger.level
-    logger.setLevel(logging.ERROR)
-    try:
-        yield
-    finally:
-        logger.setLevel(level)
 
 
 def _warning(name: str, refusals: list[_Refusal]) -> str:

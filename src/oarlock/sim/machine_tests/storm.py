@@ -33,6 +33,7 @@ from oarlock.sim.machine_tests.builds import BuildUpgradeWorkload
 from oarlock.sim.machine_tests.canonical_form import show
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.operations import Asked, Draw, Operations
+from oarlock.sim.machine_tests.quiet import quiet
 from oarlock.sim.machine_tests.refused_calls import refused_calls
 from oarlock.sim.machine_tests.replay import elsewhere, origin_of
 from oarlock.sim.machine_tests.replica_under_test import Check
@@ -274,13 +275,8 @@ def _plan(
 def _run(name: str, plan: Plan, workload: MachineWorkload | BuildUpgradeWorkload) -> Report:
     """Run one simulation; may raise `StormFailed` or `UsageError`."""
     log = EventLog()
-    logger = logging.getLogger("oarlock")
-    level = logger.level
-    logger.setLevel(logging.CRITICAL + 1)  # members are expected to fail here
-    try:
+    with quiet(logging.CRITICAL):  # members are expected to fail here
         report = Simulation(plan, log=log, workload=workload).run()
-    finally:
-        logger.setLevel(level)
     if isinstance(workload.found, UsageError):
         raise UsageError(str(workload.found))
     if workload.found is not None:
