@@ -49,7 +49,7 @@ class SlowDrain(KvWorkload):
 
     async def final(self, client: Client) -> None:
         began = client.now
-        client.drained = lambda: int((client.now - began) / 15)
+        client.begin_draining(lambda: int((client.now - began) / 15))
         await asyncio.sleep(31)
         await super().final(client)
 

@@ -161,7 +161,7 @@ class Recording:
                 self._left(message)
 
         member.transport.on_sent = on_sent
-        member.network.on_link = self._link_changed
+        member.network.observe_links(self._link_changed)
 
     def stepped(self, member: SimMember) -> None:
         self._inner.stepped(member)

@@ -312,10 +312,7 @@ class Simulation:
             PauseCheck(cluster, self._end_with, self._run_until, self._demand).run(self._has_recovered)
         final = Client(cluster, self.recorder, parameters.clients, "final")
         self._task(self._workload.final(final))
-        # The workload only sets `drained` once its task runs, so the attribute is looked up at each call.
-        self._demand(
-            lambda: self._working == 0, lambda: "the last reads were not answered", lambda: final.drained()
-        )
+        self._demand(lambda: self._working == 0, lambda: "the last reads were not answered", final.progress)
 
     def _has_recovered(self) -> bool:
         """Whether the cluster has recovered.
@@ -438,17 +435,17 @@ class Simulation:
         raise _CheckFailed
 
     def _demand(
-        self, until: Callable[[], bool], problem: Callable[[], str], drained: Callable[[], int] = lambda: 0
+        self, until: Callable[[], bool], problem: Callable[[], str], progress: Callable[[], int] = lambda: 0
     ) -> None:
         timeout = self.plan.parameters.election_timeout
         seconds = max(LIVENESS_SECONDS, LIVENESS_TIMEOUTS * timeout)
         # One client drains the queues, job by job, and a backlog has no fixed size. So it gets more time for
         # as long as it finishes jobs, of which there are finitely many.
         while True:
-            before = drained()
+            before = progress()
             if self._run_until(until, seconds):
                 return
-            if drained() == before:
+            if progress() == before:
                 break
         # A simulated transfer takes many seconds, because its chunks are tiny. Let one in progress finish.
         statuses = [member.status() for member in self.cluster.members.values()]

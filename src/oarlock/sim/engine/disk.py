@@ -174,14 +174,14 @@ class Mount:
         self.operations = 0
         self._disk = disk
         self._fuse = fuse
-        self._on_blown = on_blown
+        self._on_blown: Callable[[], None] | None = on_blown
         self._dead = False
 
     def cut_short(self, work: Callable[[], None]) -> None:
         """Execute `work` partly, completely or not at all, because its process is being killed."""
         if self._dead:
             return
-        self._on_blown = lambda: None
+        self._on_blown = None  # The process is already being killed.
         self._interrupted = False
         # A log batch is a write followed by an fsync. Favor a crash between the two, which tears the write.
         rng = self._disk.random
@@ -206,7 +206,8 @@ class Mount:
         if self._fuse is not None:
             if self._fuse == 0:
                 self._interrupted = True
-                self._on_blown()
+                if self._on_blown is not None:
+                    self._on_blown()
                 raise ProcessKilled
             self._fuse -= 1
         self.operations += 1

@@ -109,8 +109,7 @@ class Network:
         A link has one queue per port, so that a bulk transfer does not block other ports.
         """
         self._number = 0
-        self.on_link: Callable[[str, str, str], None] = lambda source, target, state: None
-        """Called when one direction of a link becomes ``cut``, ``slow`` or ``fine``."""
+        self._on_link: Callable[[str, str, str], None] | None = None
 
     def host(self, name: str) -> Host:
         """Return the host of this name, and create it if necessary."""
@@ -142,9 +141,15 @@ class Network:
         """Return how many seconds a packet would wait behind the earlier ones to a port."""
         return max(self._free.get((source, target, port), 0.0) - self.world.now, 0.0)
 
+    def observe_links(self, observer: Callable[[str, str, str], None]) -> None:
+        """Tell one observer whenever one direction of a link becomes ``cut``, ``slow`` or ``fine``."""
+        self._on_link = observer
+
     def _notify_link(self, source: str, target: str) -> None:
+        if self._on_link is None:
+            return
         link = source, target
-        self.on_link(*link, "cut" if link in self._cut else "slow" if self._slow.get(link) else "fine")
+        self._on_link(*link, "cut" if link in self._cut else "slow" if self._slow.get(link) else "fine")
 
     def connected(self, source: str, target: str) -> bool:
         """Return whether packets pass in one direction."""

@@ -156,8 +156,8 @@ class SimTransport(BaseTransport[str]):
         self._hello_timer: asyncio.TimerHandle | None = None
         self.on_sent: Callable[[Iterable[Message]], None] | None = None
         """Observes outgoing messages, for the durability checker."""
-        self.answer_join: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
-        """Handles join requests."""
+        self._answer_joins: Callable[[Join], JoinResponse | HelloRejected] | None = None
+        """Handles join requests, once the member has started."""
 
     # ---- The Transport interface
 
@@ -169,7 +169,7 @@ class SimTransport(BaseTransport[str]):
             BULK_PORT: self._serve,
             ENDED_PORT: self._ended,
         }
-        ports[JOIN_PORT] = lambda source, join, answer: answer(self.answer_join(join))
+        ports[JOIN_PORT] = lambda source, join, answer: answer(self._answer_join(join))
         self._number = self._host.listen(ports)
         self._send_hellos()
 
@@ -250,7 +250,10 @@ class SimTransport(BaseTransport[str]):
             self._send_hello(peer)
 
     def answer_joins(self, answer: Callable[[Join], JoinResponse | HelloRejected]) -> None:
-        self.answer_join = answer
+        self._answer_joins = answer
+
+    def _answer_join(self, join: Join) -> JoinResponse | HelloRejected:
+        return STARTING if self._answer_joins is None else self._answer_joins(join)
 
     def disconnect(self, peer: NodeId) -> None:
         self._accepted.pop(peer, None)

@@ -92,7 +92,6 @@ class Client:
         number: the client's number, starting at 0.
         stopping: whether the client must finish the current request and send no more.
         seen: what the client last saw of each key: its value or its revision, depending on the workload.
-        drained: returns how many distinct jobs have been finished, if this client drains the queues.
     """
 
     def __init__(self, cluster: Cluster, recorder: Recorder, number: int, name: str = "") -> None:
@@ -103,12 +102,25 @@ class Client:
         self.random = cluster.world.stream(f"client/{name or number}")
         self.stopping = False
         self.seen: dict[str, Any] = {}
-        self.drained: Callable[[], int] = lambda: 0
+        self._stages = 0
+        self._finished_jobs: Callable[[], int] | None = None
         self._target = ""
 
     @property
     def now(self) -> float:
         return self.cluster.world.now
+
+    def progress(self) -> int:
+        """Return a number that grows whenever the last client has earned a new time limit."""
+        return self._stages + (0 if self._finished_jobs is None else self._finished_jobs())
+
+    def begin_stage(self) -> None:
+        """Give the rest of the last client's work a time limit of its own."""
+        self._stages += 1
+
+    def begin_draining(self, finished_jobs: Callable[[], int]) -> None:
+        """Give the last client more time for as long as the number of distinct finished jobs grows."""
+        self._finished_jobs = finished_jobs
 
     def log(self, kind: str, text: str) -> None:
         self.cluster.world.note(f"c{self.number}", kind, text)

@@ -81,7 +81,7 @@ class EditsWorkload(BuildsWorkload):
             await super().final(client)
         else:
             await self.read_everywhere(client)
-        client.drained = lambda: 2  # The loss of a host gets a time limit of its own.
+        client.begin_stage()
         await self._lose_a_host(client)
 
     async def _lose_a_host(self, client: Client) -> None:

@@ -101,7 +101,7 @@ class BuildsWorkload(BuildMembers):
     async def final(self, client: Client) -> None:
         await self.read_everywhere(client)
         if client.random.random() < _STALL_SHARE:
-            client.drained = lambda: 1  # The second deployment gets a time limit of its own.
+            client.begin_stage()
             await self._stall(client)
             await self.read_everywhere(client)
 

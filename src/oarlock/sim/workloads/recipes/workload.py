@@ -192,7 +192,7 @@ class RecipesWorkload:
         return len(items) + len(self._ledger.ended)
 
     async def final(self, client: Client) -> None:
-        client.drained = self._finished_jobs
+        client.begin_draining(self._finished_jobs)
         handle, operations = self.connect(client)
         if (consumers := self.consumers(client, handle, 0.8)) is not None:
             await consumers.finish()
