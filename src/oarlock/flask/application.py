@@ -82,8 +82,12 @@ class Application:
                     # Teardown functions may commit the session, but must not close it, which would silently
                     # undo flushed changes. So `close` does nothing until they have run.
                     end_with_call(session)
-                    session.close = lambda: None
+                    session.close = _stay_open
                     after_teardown.callback(delattr, session, "close")
+
+
+def _stay_open() -> None:
+    """Stand in for `Session.close` while the teardown functions run."""
 
 
 def _session_slot(db: SQLAlchemy) -> tuple[dict[Any, Any], Any]:
