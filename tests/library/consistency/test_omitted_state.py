@@ -209,6 +209,21 @@ async def sell_after_failed_snapshot(member):
 
 
 @pytest.mark.slow
+async def test_the_restore_of_an_incomplete_backup_says_that_it_drops_the_log(fleet, tmp_path, caplog):
+    await fleet.start("a")
+    await sell_after_failed_snapshot(fleet["a"])
+    await fleet.stop("a")
+    await fleet.start("a", backups=oarlock.Backups(shelf := tmp_path / "shelf", log_every=0.1))
+    await until(lambda: any(shelf.glob("*.backup")))
+    await sell(fleet["a"], 1)
+    await fleet.stop("a")
+
+    arguments = {"name": "a", "initial_cluster": "a=http://127.0.0.1:1", "machine": Shop()}
+    oarlock.restore(shelf, tmp_path / "new", **arguments, accept_loss=True)
+    assert "later writes are lost, because the shipped log cannot be applied" in caplog.text
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_member_that_has_compacted_serves_a_new_member(fleet, restarts):
     await fleet.start("a", snapshots=OFTEN)

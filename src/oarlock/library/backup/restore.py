@@ -129,10 +129,12 @@ def restore_location(
         check: Can refuse the members that the cluster had in the end.
     """
     base = _choose_backup(store, origin, until)
-    pieces, backup = store.pieces_after(base), store.open(base.name)
+    pieces, backup, loss = store.pieces_after(base), store.open(base.name), ""
     if incomplete := describe_incomplete(backup.name, backup.label):
         if not accept_loss:
             raise UsageError(incomplete)
+        if pieces and until != base.log_index:
+            loss = "later writes are lost, because the shipped log cannot be applied to an incomplete backup"
         pieces = []  # Commands would do something else to that state than they did.
     if not accept_loss and (fork := store.describe_fork_before(base, store.catalog())):
         raise UsageError(fork)
@@ -147,7 +149,7 @@ def restore_location(
             raise UsageError(refusal)
         check(saved.snapshot.configuration)
         _fill_from(saved, origin, reached.digest, path)
-        return reached
+        return reached._replace(loss=loss or reached.loss)
 
     return create_directory(data_dir, build, label="data_dir", beside=_LEFT_BY_REFUSAL)
 
