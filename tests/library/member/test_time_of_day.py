@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.library.member.components import TimerOptions
 from oarlock.library.member.time_of_day import TimeAnswer, TimeOfDay
 from oarlock.raft.types import Change
 from oarlock.runtime.peer_messages import send
@@ -50,11 +51,10 @@ class Clocks(Scene):
         super().__init__(script, Reports)
         self.errors, self.skipped = errors, 0.0
 
-    def member_started(self, member: SimMember) -> None:
-        self.members[member.name].components.wall_clock = lambda: (
-            NOON.timestamp() + member.world.now + self.skipped + self.errors.get(member.name, 0.0)
+    def timer_options(self, member: SimMember) -> TimerOptions:
+        return TimerOptions(
+            lambda: NOON.timestamp() + member.world.now + self.skipped + self.errors.get(member.name, 0.0)
         )
-        super().member_started(member)
 
     @property
     def leader(self) -> str:

@@ -10,6 +10,7 @@ import pytest
 
 import oarlock
 from oarlock.errors import IncompatibleCode
+from oarlock.library.member.components import TimerOptions
 from oarlock.monitoring.doctor import diagnose
 from oarlock.monitoring.metrics import member_metrics
 from oarlock.sim.engine.member import SimMember
@@ -71,9 +72,8 @@ class Kitchen(Derived):
 class KitchenScene(Scene):
     wall_offset = 0.0
 
-    def member_started(self, member: SimMember) -> None:
-        self.members[member.name].components.wall_clock = lambda: NOON + member.world.now + self.wall_offset
-        super().member_started(member)
+    def timer_options(self, member: SimMember) -> TimerOptions:
+        return TimerOptions(lambda: NOON + member.world.now + self.wall_offset)
 
     @property
     def leader(self) -> str:

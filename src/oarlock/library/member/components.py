@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
@@ -38,6 +38,16 @@ if TYPE_CHECKING:
     from oarlock.library.backup.schedule import BackupSchedule
 
 
+class TimerOptions(NamedTuple):
+    """How a member runs its timers. The simulator has another clock, and `storm` supervises them."""
+
+    wall_clock: Callable[[], float]
+    """Returns the Unix time."""
+    compares_clocks: bool = True
+    """Whether the timers check that time against the voters'."""
+    wrap_host: Callable[[TimerHost], TimerHost] | None = None
+
+
 class Components:
     """The checked state machine, the safeguards, the frontend and the client service of one member.
 
@@ -57,9 +67,6 @@ class Components:
     Attributes:
         tasks, rollout, frontend, safeguards, builds, time_of_day: Exist once `start` has been called.
         service: Exists once `start` has returned, if the member accepts remote clients.
-        wall_clock: Returns the Unix time, for timers. The simulator replaces it before `start`.
-        compares_clocks: Whether the timers check that time against the voters'. `storm` turns it off.
-        wrap_timer_host: Lets `storm` supervise the timers, if it is replaced before `start`.
     """
 
     tasks: Tasks
@@ -102,9 +109,6 @@ class Components:
         )
         self._backups: BackupSchedule | None = None
         self.service: RemoteService | None = None
-        self.wall_clock: Callable[[], float] = time.time
-        self.compares_clocks = True
-        self.wrap_timer_host: Callable[[TimerHost], TimerHost] = lambda host: host
 
     def _is_suspect(self) -> bool:
         return self._runtime is not None and self._runtime.raft.unverified
@@ -131,6 +135,7 @@ class Components:
         restored: Restored | None,
         admin: Access | None,
         admin_handlers: Mapping[str, Callable[[], Awaitable[int]]],
+        timers: TimerOptions | None = None,
     ) -> None:
         """Replay the log up to the known commit index, and start the background tasks.
 
@@ -139,6 +144,7 @@ class Components:
             restored: The restore or forced recovery from which its data comes, if any.
             admin: Executes the requests of remote admin clients.
             admin_handlers: See `oarlock.library.member.admin_requests`.
+            timers: None is for the host's clock.
 
         Raises:
             IncompatibleCode: The replay has failed.
@@ -193,8 +199,10 @@ class Components:
             cpu_time=self._cpu_time,
         )
         self.builds = builds = Deployment(machine, frontend, table, rollout, safeguards.repair)
-        self.time_of_day = time_of_day = TimeOfDay(runtime, self.wall_clock)
-        self._timers = Timers(self.wrap_timer_host(MemberTimers(frontend, builds.servers, time_of_day)))
+        timers = timers or TimerOptions(time.time)
+        self.time_of_day = time_of_day = TimeOfDay(runtime, timers.wall_clock)
+        host = MemberTimers(frontend, builds.servers, time_of_day)
+        self._timers = Timers(host if timers.wrap_host is None else timers.wrap_host(host))
         # The runtime is older than everything above, so it cannot get these two as arguments.
         runtime.reporter.machine_status = partial(self._status, runtime)
         runtime.is_watched = frontend.is_watched
@@ -207,7 +215,7 @@ class Components:
         tasks.spawn(frontend.disk_limit.run)
         if adapter.commands.timers:
             tasks.spawn(self._timers.run)
-            if self.compares_clocks:
+            if timers.compares_clocks:
                 tasks.spawn(time_of_day.run)
         if self._serving is not None:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)

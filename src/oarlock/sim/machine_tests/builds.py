@@ -12,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from oarlock.errors import CommandFailed, IncompatibleCode, OarlockError, UsageError, WrongVersion
+from oarlock.library.member.components import TimerOptions
 from oarlock.machine import Command, Machine, StateMachine
 from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.backends.objects import ObjectBackend
@@ -69,13 +70,13 @@ class BuildUpgradeWorkload(BuildMembers):
             vary_row_order(database, self._started)
         return machine
 
-    def member_started(self, member: SimMember) -> None:
-        process = self.processes[member.name]
-        process.components.wall_clock = self._timers.wall_clock_of(member)
-        process.components.compares_clocks = False  # The others' times would be days old when they arrive.
-        if process.build == _NEW:  # The deployment may be the cure for a timer of the old class.
-            process.components.wrap_timer_host = self._timers.supervise
-        super().member_started(member)
+    def timer_options(self, member: SimMember) -> TimerOptions:
+        return TimerOptions(
+            self._timers.wall_clock_of(member),
+            compares_clocks=False,  # The others' times would be days old when they arrive.
+            # The deployment may be the cure for a timer of the old class.
+            wrap_host=self._timers.supervise if self.processes[member.name].build == _NEW else None,
+        )
 
     def refused(self, process: BuildMember, why: str) -> None:
         # After the switch, a member that is still to be deployed may be sent a new snapshot, and stands by.

@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
-from oarlock.library.member.components import Components
+from oarlock.library.member.components import Components, TimerOptions
 from oarlock.library.security import ServeSettings
 from oarlock.library.versions.features import Restored
 from oarlock.machine import Capture, Command
@@ -62,13 +62,13 @@ class LibraryMember(AdapterWrapper):
     def is_halted(self) -> bool:
         return self._machine.halted() is not None
 
-    async def run(self, member: SimMember, runtime: Runtime) -> None:
+    async def run(self, member: SimMember, runtime: Runtime, timers: TimerOptions | None = None) -> None:
         """Start the components, and stop them when cancelled."""
         components, restored = self.components, _restored(member, runtime)
         self._machine.directory = member.data_dir
         try:
             await components.start(
-                runtime, AsyncExitStack(), restored=restored, admin=None, admin_handlers={}
+                runtime, AsyncExitStack(), restored=restored, admin=None, admin_handlers={}, timers=timers
             )
             self.runtime = runtime
             await asyncio.Event().wait()

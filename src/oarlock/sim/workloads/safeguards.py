@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from oarlock.errors import OarlockError
+from oarlock.library.member.components import TimerOptions
 from oarlock.library.serving.frontend import Frontend
 from oarlock.machine import Machine, StateMachine, command
 from oarlock.machine.adapter import MachineAdapter
@@ -148,7 +149,11 @@ class SafeguardsWorkload:
 
     def member_started(self, member: SimMember) -> None:
         if member.runtime is not None:
-            member.spawn(self._members[member.name].run(member, member.runtime))
+            member.spawn(self._members[member.name].run(member, member.runtime, self.timer_options(member)))
+
+    def timer_options(self, member: SimMember) -> TimerOptions | None:
+        """Return how a member that has just started runs its timers, if the class has any."""
+        return None
 
     def serve(
         self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]

@@ -14,10 +14,12 @@ from pathlib import Path
 from typing import Any, cast
 from unittest.mock import patch
 
+from oarlock.library.member.components import TimerOptions
 from oarlock.machine import StateMachine, command, query
 from oarlock.runtime import runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.world import World
 from oarlock.sim.workloads.builds.members import BuildMember, BuildMembers
 from oarlock.sim.workloads.library_member import running_host
@@ -57,7 +59,6 @@ class _SlowMember(BuildMember):
     def __init__(self, machine: StateMachine, build: str, workload: SlowTimerWorkload) -> None:
         super().__init__(machine, build, workload)
         self.thread = VirtualThread(lambda: workload.world.now, lambda batch, is_slow: None)
-        self.components.wall_clock = lambda: _FIRST_DAY + workload.world.now
 
     def close(self) -> None:
         self.thread.close()
@@ -86,6 +87,9 @@ class SlowTimerWorkload(BuildMembers):
 
     def _make_sequencer(self, *arguments: Any) -> VirtualSequencer:
         return VirtualSequencer(*arguments, thread=cast(_SlowMember, self.processes[running_host()]).thread)
+
+    def timer_options(self, member: SimMember) -> TimerOptions:
+        return TimerOptions(lambda: _FIRST_DAY + self.world.now)
 
     def make_process(self, machine: StateMachine, build: str) -> BuildMember:
         return _SlowMember(machine, build, self)

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, cast
 
+from oarlock.library.member.components import TimerOptions
 from oarlock.library.member.time_of_day import CLOCKS_MIN, TOLERANCE_SECONDS
 from oarlock.machine import Command, StateMachine, command, now, query
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
@@ -93,14 +94,13 @@ class TimersWorkload(BuildMembers):
         self._alarms = 0
         self._clock_error, self._wrong_member = clock_error, 0
 
-    def member_started(self, member: SimMember) -> None:
+    def timer_options(self, member: SimMember) -> TimerOptions:
         world = member.world
         skew = world.stream(f"wall clock/{member.name}/{member.starts}").uniform(0.0, _SKEW_SECONDS)
         if self._clock_error is None:
             self._clock_error = world.stream("wrong clock").choice((0.0, YEAR, -YEAR))
         process = self.processes[member.name]
-        process.components.wall_clock = lambda: _FIRST_DAY + world.now - skew + self._error_of(process)
-        super().member_started(member)
+        return TimerOptions(lambda: _FIRST_DAY + world.now - skew + self._error_of(process))
 
     def _error_of(self, process: BuildMember) -> float:
         if (runtime := process.runtime) is None or process.components.time_of_day.clock_count < CLOCKS_MIN:

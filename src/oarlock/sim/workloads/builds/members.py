@@ -10,6 +10,7 @@ from typing import Any
 
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.library.access import QueryCall
+from oarlock.library.member.components import TimerOptions
 from oarlock.library.versions.logged_calls import call_in
 from oarlock.machine import Command, InThread, Machine, StateMachine, TakesLong
 from oarlock.machine.adapter import MachineAdapter
@@ -51,10 +52,10 @@ class BuildMember(LibraryMember):
         self.machine = machine
         self._workload = workload
 
-    async def run(self, member: SimMember, runtime: Runtime) -> None:
+    async def run(self, member: SimMember, runtime: Runtime, timers: TimerOptions | None = None) -> None:
         self.member = member
         try:
-            await super().run(member, runtime)
+            await super().run(member, runtime, timers)
         except IncompatibleCode as error:  # `refused` or `halted` has judged the cause.
             member.log("fail", f"refuses to start: {error}")
             member.world.soon(self._workload.deployer.restart, member)
@@ -173,7 +174,11 @@ class BuildMembers(ABC):
 
     def member_started(self, member: SimMember) -> None:
         if member.runtime is not None:
-            member.spawn(self.processes[member.name].run(member, member.runtime))
+            member.spawn(self.processes[member.name].run(member, member.runtime, self.timer_options(member)))
+
+    def timer_options(self, member: SimMember) -> TimerOptions | None:
+        """Return how a member that has just started runs its timers, if the class has any."""
+        return None
 
     def corrected(self, build: str) -> str:
         """Return a build that works with the state, preferably the given one."""
