@@ -275,9 +275,7 @@ _COMMAND_IS_UNKNOWN = "; the command may still be applied"
 
 def without_outcome(message: str) -> str:
     """Return the message of a `RequestError` without its command's outcome, to explain other requests."""
-    for outcome in (_NOTHING_DONE, _IT_IS_UNKNOWN, _COMMAND_IS_UNKNOWN):
-        message = message.replace(outcome, "")
-    return message
+    return message.replace(_NOTHING_DONE, "").replace(_IT_IS_UNKNOWN, "").replace(_COMMAND_IS_UNKNOWN, "")
 
 
 class RequestError(OarlockError):
