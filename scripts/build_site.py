@@ -40,7 +40,7 @@ CODE_OR_LINK = re.compile(
 )
 """Matches the target of a link, and matches code so that link syntax inside it is left alone."""
 BUTTONS = """
-[Replicate a class](replicate.md){ .md-button .md-button--primary }
+[Take an application to production](application.md){ .md-button .md-button--primary }
 [Run a queue](start.md){ .md-button .md-button--primary }
 <a class="md-button md-button--primary" href="lab/">Learn Raft in the lab</a>
 """

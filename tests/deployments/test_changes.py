@@ -1,4 +1,4 @@
-"""Each change in docs/guide/library/deploy.md, on three real processes, stopped cleanly and with SIGKILL.
+"""Each change in docs/guide/library/deploy-objects.md, on three processes, stopped cleanly and killed.
 
 The result is right or a clear refusal, never a silent difference.
 """

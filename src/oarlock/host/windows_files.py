@@ -1,7 +1,17 @@
 """Makes files on Windows behave as they do on Unix. This module cannot be imported on other systems.
 
 Python's own functions do not suffice: nobody can rename or delete a file that they have opened, and they can
-neither read at an offset nor open a directory. `docs/internals/storage.md` explains the rules.
+neither read at an offset nor open a directory. So every file is opened with `FILE_SHARE_DELETE`. A rename
+that cannot replace an open file is repeated with POSIX semantics, which NTFS has since Windows 10.
+
+The callers have to mind three more rules of Windows:
+
+- A directory cannot replace another one, or be renamed while one of its files is open. So a restore closes
+  everything before it moves directories to unused names.
+- SQLite commits by deleting its journal, and would roll back if the journal reappeared. So the copies of a
+  database keep their journal in memory.
+- If another program forbids writes to a file, SQLite opens it read-only, without an error or a retry. So the
+  database, and its `-wal` and `-shm` files, are opened for writing before SQLite opens them.
 """
 
 import ctypes

@@ -1,8 +1,9 @@
 """The verdicts about members that run different code, as pure functions.
 
 They say which calls need a check before they are proposed, and whose state a halted member may take.
-`docs/internals/library.md` explains them. `oarlock.library.versions.peer_code` collects what the members
-announce, and `oarlock.library.member.safeguards` fetches the state.
+A member whose own code is at fault drops its state, and the `Obstacle` decides which peers it may ask.
+`oarlock.library.versions.peer_code` collects what the members announce, and
+`oarlock.library.member.safeguards` fetches the state.
 """
 
 import enum
