@@ -13,7 +13,6 @@ from oarlock.machine.backends.bytes import BytesBackend
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import ENABLE
 from oarlock.machine.built_in.sessions import Sessions
-from oarlock.machine.built_in.tenure import Tenure
 from oarlock.machine.byte_commands import is_machine
 from oarlock.machine.captures import Captures
 from oarlock.machine.clock import QueryClock, query_clock
@@ -90,7 +89,6 @@ class MachineAdapter(metaclass=Slotted):
         commands: The commands of `machine` and of its nested state machines.
         extensions: The built-in locks and the TTLs of keys.
         watchers: Those that have subscribed with `watch`.
-        on_tenure: A callback that receives the previous tenure and the index, whenever a tenure begins.
         recent: The latest commands and their results, while this member has listeners.
         context: The context variables of commands and snapshots.
         sessions: The client sessions, and the cluster time.
@@ -127,7 +125,6 @@ class MachineAdapter(metaclass=Slotted):
         self.extensions = self.commands.extensions
         self.watchers: tuple[Watcher, ...] = ()
         self._failures: FailureObserver | None = None
-        self.on_tenure: Callable[[Tenure, int], None] = lambda before, index: None
         self.recent: RecentCommands | None = None
         self.context = FixedContext(type(backend.machine))
         self._batch = _NO_BATCH

@@ -25,7 +25,7 @@ from oarlock.machine.built_in.sessions import (
     Outcome,
     checksum_of,
 )
-from oarlock.machine.built_in.tenure import BEGIN_TENURE, decode_tenure, runs_application
+from oarlock.machine.built_in.tenure import BEGIN_TENURE, Tenure, decode_tenure, runs_application
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.execution.failures import incompatible
 from oarlock.machine.execution.ports import Execution
@@ -50,10 +50,16 @@ class Dispatcher:
 
     Args:
         may_execute: Returns whether this member's build may execute the command at an index.
+        on_tenure: Gets the previous tenure and the index, whenever a tenure begins. Tools need none.
     """
 
-    def __init__(self, adapter: MachineAdapter, may_execute: Callable[[int], bool]) -> None:
-        self._adapter, self.may_execute = adapter, may_execute
+    def __init__(
+        self,
+        adapter: MachineAdapter,
+        may_execute: Callable[[int], bool],
+        on_tenure: Callable[[Tenure, int], None] | None = None,
+    ) -> None:
+        self._adapter, self.may_execute, self._on_tenure = adapter, may_execute, on_tenure
         self._clock = CommandClock(extensions=adapter.extensions)
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
@@ -143,7 +149,8 @@ class Dispatcher:
         before, proposed = adapter.extensions.tenure, decode_tenure(command.data)
         if before.is_followed_by(proposed):
             adapter.extensions.tenure = proposed
-            adapter.on_tenure(before, command.index)
+            if self._on_tenure is not None:
+                self._on_tenure(before, command.index)
 
     def as_result(self, error: Exception, command: Command) -> Exception:
         """Return an exception as a result, with tracebacks only if a `StateMachine`'s caller can see them."""

@@ -106,13 +106,7 @@ PLANTED = [
         "fragile has come into force",
     ),
     (
-        Mutation(
-            "rehearsal_not_undone",
-            "",
-            Rehearsal._upgrade_and_rewind,
-            "with self._tracker.rewinding():",
-            "if False:",
-        ),
+        Mutation("rehearsal_not_undone", "", Rehearsal._upgrade_and_rewind, "finally:", "except ():"),
         "cents",
         "two effects|does not continue",
     ),

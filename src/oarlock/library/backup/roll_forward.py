@@ -156,7 +156,6 @@ class _Replay:
     def _load(self, writer: Writer) -> CheckedMachine:
         if self._machine is None:
             self._machine = self._database() if writer.engine else self._objects(writer)
-            self._opened.enter_context(self._machine.tracker.rewinding())
             if isinstance(self._machine.adapter.backend, ObjectBackend):
                 self._excuses = Excuses(self._machine.adapter)
         if self._last is None:

@@ -3,8 +3,7 @@
 Logged statements are for every build. A member that applies them always has a state of its own.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from itertools import repeat
 from operator import attrgetter
 
@@ -82,14 +81,13 @@ class BuildTracker:
         self._is_outdated = False
         self._allowed_in: Tenure | None = None
         """A tenure that is known to allow this member's build. Every command in a session asks."""
-        self.is_manual = self.is_rehearsing = self._is_rewinding = False
+        self.is_manual = self.is_rehearsing = False
         self.failed_upgrade = self.unreadable = ""
         self._held_version = self.inherited_at = 0
         self.custody = rules.Custody()
         self.awaits = self.latest = Tenure()
         self._latest_at = self.backlog = self.accepted_at = 0
         self.on_change: list[Callable[[], None]] = []
-        adapter.on_tenure = self._enter
 
     @property
     def tenure(self) -> Tenure:
@@ -314,18 +312,8 @@ class BuildTracker:
         self.note_outdated(True)
         self.note_change()
 
-    @contextmanager
-    def rewinding(self) -> Iterator[None]:
-        """Ignore the tenures that a block applies for the second time."""
-        self._is_rewinding = True
-        try:
-            yield
-        finally:
-            self._is_rewinding = False
-
-    def _enter(self, before: Tenure, index: int) -> None:
-        if self._is_rewinding:
-            return
+    def enter_tenure(self, before: Tenure, index: int) -> None:
+        """Note that the entry at an index has ended a tenure, and has begun the present one."""
         # A member that has no use for a new cluster's first build gets its snapshot at the next switch.
         if before.number or not (self.tenure.build == AUTOMATIC and self._adapter.is_unused):
             self.custody = rules.custody_in(self.tenure, index, self.own, before, self.custody)

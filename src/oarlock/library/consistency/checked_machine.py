@@ -110,7 +110,7 @@ class CheckedMachine(metaclass=Slotted):
             adapter, identity, self._is_replay_unconfirmed, self._last_recorded, is_founding
         )
         may_execute = (lambda index: True) if build is None else self.tracker.may_execute
-        self._dispatcher = Dispatcher(adapter, may_execute)
+        self._dispatcher = Dispatcher(adapter, may_execute, on_tenure=self.tracker.enter_tenure)
         self.senders = SenderChecks(adapter, self.code, survey.bodies)
         self.files: ChecksumFiles | None = None
         self.directory: DataDir | None = None

@@ -99,9 +99,8 @@ class Rehearsal:
             await adapter.rehearse_upgrades(runtime.in_thread)
         finally:
             try:
-                with self._tracker.rewinding():
-                    adapter.install(earlier, base)
-                    apply_inline(adapter, commands, applied)
+                adapter.install(earlier, base)
+                apply_inline(adapter, commands, applied)  # The tracker does not see these tenures again.
             except StorageError as error:
                 self._tracker.lose_state(error)
                 runtime.halt(StandsBy(self._tracker.reason))
