@@ -1,7 +1,19 @@
 """`Writer`: the connection of commands, which records their statements and replays those of the log.
 
-Both take the same way through `_perform`. Whatever could make a replay differ fails the command on the
-leader, even if the command catches the error.
+The log has a command's SQL, and not the rows that it has changed. That only works if each statement does the
+same on every member. The members have equal rows before it, but SQL can also ask for the time or a random
+number, and a statement can fail halfway because of a full disk.
+
+So the leader *records* each statement that may write, with its parameters, the values that it has *drawn*
+from the clock or from chance (see `volatile`), and its *outcome*: the number of changed rows, the last rowid,
+and a checksum of the rows that it returns. A member *replays* it with those values, and reports any other
+outcome. Both take the same way through `_perform`. A statement that fails is recorded too, if its error
+depends only on the rows: the command may catch the error and go on, and the statement may have left changes.
+
+The invariant is that a command which succeeds has made no change that its recording would not repeat.
+`abort_reason` guards it. It is set before each write, and is only cleared once the write has been recorded,
+or is known not to have run. While it is set, the command cannot succeed. So whatever could make a replay
+differ fails the command on the leader, even if the command catches the error.
 """
 
 import sqlite3

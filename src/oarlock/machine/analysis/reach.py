@@ -1,4 +1,23 @@
-"""`Reach`: finds the application's functions that some methods may call, and the data that those name."""
+"""`Reach`: finds the application's functions that some methods may call, and the data that those name.
+
+To tell what a command may change, or whether it reads a clock, one has to know all the code that it runs.
+Python does not say: `order.total()` calls the method of whatever `order` holds at that moment. The command
+cannot be run to find out, and one run would only show one of its branches.
+
+So the search goes by names. A *root* is a function, class or object from which it starts. A *scope* is a
+class or a module of the application that it has come across. Each function that is reached adds its globals
+and its closure, and adds the attributes that it mentions to one set of names. Each scope then adds its
+members with those names, whichever object the function has meant. That can bring further functions and
+scopes, so the two steps alternate until neither finds anything new.
+
+The result errs towards too much: in doubt, a function counts as reachable. So operators, constructors and
+validators count although nobody names them, and so do a class's other methods once any function computes a
+name for `getattr`. The search does not read the code of libraries, nor follow a name that a function computes
+to a function of a module.
+
+The objects that it meets belong to a live program, and looking at one can run code or wake a lazy proxy. That
+is why this module asks for `type(value)`, where other code would use `isinstance`.
+"""
 
 import sys
 from collections import defaultdict

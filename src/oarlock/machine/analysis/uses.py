@@ -1,8 +1,19 @@
 """`Uses`: reads from the bytecode of functions what they do with each attribute and global.
 
-Attributes go by name, whatever object they belong to. Only a few patterns count as harmless, so an
-instruction that a later Python adds makes an answer more cautious.
+A snapshot has to store whatever commands can change. Most changes are no assignments: `self.orders.append(x)`
+loads the attribute, just as `len(self.orders)` does. The difference lies in what happens to the value next.
 
+A *load* is an instruction that puts a named value on the stack, and its *consumer* is the one that takes the
+value off again. The consumer is found by adding up the stack effects of the instructions between them. A
+load is a *read* if its consumer can neither change the value nor pass it on, like a comparison. If the
+consumer takes an item or a field, or stores the value in a local variable, the question is asked again about
+that. The answer depends on the present value: a lookup reads a `dict`, but may change a `defaultdict`.
+
+An answer may be too cautious, but must not call a change a read. So attributes go by name, whatever object
+they belong to, and only a few listed patterns count as harmless. Anything else counts as a change, including
+a branch that cannot be followed, and an instruction that a later Python adds.
+
+The functions above `Uses` answer smaller questions about one function, such as which full names it refers to.
 Bytecode changes with each Python, so only this module, `writes` and `oarlock.machine.instructions` know
 opcodes. The exception is `code_identity`, whose checksums are stored.
 """

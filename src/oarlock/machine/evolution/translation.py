@@ -1,8 +1,22 @@
 """`Translation`: rewrites an encoded value for another version of its types, by name.
 
 An encoding has only the values of enum members, only the positions of a named tuple's fields, and nothing for
-a default that its writer omits. The writer's `Types` say what those stood for. A translation gives the value
-the form in which the reader would have stored it, and the reader then decodes it like its own.
+a default that its writer omits. If the class then renumbers the enum, moves a field or changes that default,
+the old bytes still decode, but mean something else.
+
+The *writer* is the version of the class that has encoded a value, and the *reader* is the one that decodes
+it. The writer's code may be gone, but its `Types` say what the numbers, positions and omissions stood for.
+Throughout, `meant` is one of the writer's types, and `node` is the reader's type in the same place. `Details`
+accompany an encoding with what it cannot express, and have to move with the fields that they describe.
+
+A translation gives the value the form in which the reader would have stored it, and the reader then decodes
+it like its own. Each name keeps its meaning. Where that is impossible, as for an enum member that the reader
+lacks, the translation raises `Untranslatable` instead of guessing. It works on the bytes, and so creates no
+object of the application.
+
+Most edits concern few types of a large state. So a translation first compares the types, once: a pair of a
+writer's and a reader's type is *affected* if the two differ, or contain a pair that does. It then descends
+only into the values of affected pairs, and copies all other bytes as they are.
 """
 
 from collections.abc import Collection, Iterator

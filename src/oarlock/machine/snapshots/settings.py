@@ -1,4 +1,20 @@
-"""`Changes`: decides which attributes of a state machine its commands could change. In doubt, they could."""
+"""`Changes`: decides which attributes of a state machine its commands could change. In doubt, they could.
+
+Not all that `__init__` assigns is state. If a snapshot stored `self.fee = 2`, it would bring the old fee back
+after the program has been given a new one. And a helper or a function may have no encoding at all. But an
+attribute that is left out although commands change it is lost when a member loads a snapshot.
+
+So the code has to show that an attribute keeps its initial value. `Reach` finds all that the commands may
+call, and `Uses` what that code does with each name. The question arises for two kinds of attribute:
+
+- One with an annotation is state, unless no command can change it. Then it is a *setting*. It needs a
+  checksum that is the same in every process, so that a change of the program's value can be noticed.
+- One without an annotation is a *constant*, which is never stored. If commands could change it after all, it
+  is *doubtful*. The trial restore of a snapshot finds a constant that has changed.
+
+Code that computes names, as with `setattr` or `vars`, could reach any attribute. The methods of `Changes`
+differ mainly in how much of such code they tolerate, which depends on what a wrong answer would cost.
+"""
 
 from collections.abc import Collection, Iterable
 from types import BuiltinFunctionType, FunctionType

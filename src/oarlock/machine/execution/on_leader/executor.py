@@ -1,4 +1,23 @@
-"""`Executor`: runs calls on the leader, and turns them into log entries. It leaves the state as it was."""
+"""`Executor`: runs calls on the leader, and turns them into log entries. It leaves the state as it was.
+
+A command on a database need not be deterministic, because only the leader runs it, and the log gets the
+statements that it has written. So it has to run before its entry exists, although that entry may never be
+committed: the leader can be deposed at any moment.
+
+The calls therefore run in a *draft*, a transaction that nobody else sees, and that is always rolled back. The
+calls that share a draft are a *batch*, and each sees the effects of those before it. The leader's own state
+only changes later, when it applies the committed entries like any other member. The sessions are drafted in
+the same way, in a disposable copy.
+
+The statements of an entry are applied without any condition, because later entries were computed from their
+effect. So all that could keep a call from running has to be decided here: whether it is a retry, whether its
+session has expired, and whether its build is still in force. Such a call is logged *bare*, as it came, and
+gets its answer when it is applied. So are Oarlock's own commands, which every member runs. Those that change
+how later calls run, such as a switch of the version, are each a batch of their own.
+
+All of this holds only if the draft begins on the state after the leader's whole log, and if no entry is
+applied while it lasts. The caller of `execute` sees to both.
+"""
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
