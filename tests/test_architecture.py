@@ -336,6 +336,23 @@ def test_only_a_few_modules_read_bytecode() -> None:
     assert readers == {"instructions.py", "uses.py", "writes.py", "code_identity.py", "exception_table.py"}
 
 
+@pytest.mark.slow
+def test_only_the_adapter_assigns_its_attributes() -> None:
+    """The exception is the loop over the usual calls, which inlines `note_run`."""
+
+    def assigned(path: Path, owners: str) -> set[str]:
+        stores = (
+            each for each in nodes(path) if isinstance(each, ast.Attribute) and type(each.ctx) is ast.Store
+        )
+        return {each.attr for each in stores if re.fullmatch(owners, ast.unparse(each.value))}
+
+    own = assigned(SOURCE / "machine/adapter.py", "self")
+    found = {
+        (label(path), name) for path in modules() for name in assigned(path, r".*(adapter|machine)") & own
+    }
+    assert found == {("machine/execution/on_every_member.py", "changed_at")}
+
+
 def test_http2_uses_asyncio_in_one_file_only() -> None:
     users = {
         label(path) for path in modules() if any(name.startswith("asyncio") for _, name in imports(path))
