@@ -149,7 +149,10 @@ def status_of(error: BaseException) -> Status:
 def not_encoded(error: Exception, method: str) -> Status:
     """Log why a response cannot be encoded, and return the status that the client gets instead."""
     _log.error("%s: cannot encode the response", method, exc_info=error)
-    return StatusCode.INTERNAL, "etcdserver: the request was executed, but its response cannot be encoded"
+    text = "etcdserver: the request was executed, but its response cannot be encoded"
+    if isinstance(error, MemoryError):
+        text += ", because the member lacks the memory: ask for less at a time"
+    return StatusCode.INTERNAL, text
 
 
 def failure(result: Any, error: BaseException | None) -> BaseException:

@@ -22,6 +22,7 @@ from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from oarlock.machine.encoding.encoders import encode_json
 from oarlock.rpc.grpc import RpcError, StatusCode
 from oarlock.server.api.errors import TOO_DEEP
 from oarlock.server.kv.protobuf import varint
@@ -90,7 +91,7 @@ def _plain_of(kind: type[Message], data: bytes) -> dict[str, Any]:
 
 def encode_plain(value: Any) -> bytes:
     """Encode dictionaries, lists and strings as JSON, with Go's escaping, which is safe inside HTML."""
-    data = msgspec.json.encode(value)
+    data = encode_json(value)
     for character, escaped in ((b"<", b"\\u003c"), (b">", b"\\u003e"), (b"&", b"\\u0026")):
         data = data.replace(character, escaped)  # these characters only occur inside strings
     return data
@@ -102,9 +103,7 @@ def _plain(message: Message) -> dict[str, Any]:
         name, convert, repeated = _writer(field)
         if convert is not None:
             value = (
-                [msgspec.Raw(msgspec.json.encode(convert(item))) for item in value]
-                if repeated
-                else convert(value)
+                [msgspec.Raw(encode_json(convert(item))) for item in value] if repeated else convert(value)
             )
         elif repeated:
             value = list(value)

@@ -102,7 +102,8 @@ class WebSocketExchange(Exchange):
         self._waiting.append(message)
         self._waiting_bytes += len(message) + _MESSAGE_OVERHEAD
         if self._waiting_bytes > self._max_waiting:
-            raise ws.WebSocketError(ws.TOO_LARGE, "too many queued requests")
+            reason = f"the queued requests exceed {self._max_waiting} bytes: wait for their responses"
+            raise ws.WebSocketError(ws.TOO_LARGE, reason)
         self.on_message()
 
     def _account(self) -> None:
