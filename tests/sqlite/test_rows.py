@@ -1,6 +1,7 @@
 """Rows have names, and results have the types of their annotations."""
 
 import pickle
+import sqlite3
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -11,6 +12,7 @@ import pytest
 import oarlock
 from oarlock.machine.values.calls import spec_of
 from oarlock.machine.values.results import Results
+from oarlock.sqlite.connection import Connection
 from tests.sqlite.members import Leader, Member, Script
 
 NOON = datetime(2020, 1, 2, 12)
@@ -65,3 +67,33 @@ def test_the_fields_of_a_result_have_their_annotated_types() -> None:
     expected = Report(NOON, [Decimal("1.1")], [Sale(NOON, Decimal("1.1")), Sale(NOON, None)])
     assert Leader(shop := Shop()).submit(Shop.report) == expected
     assert spec_of(Shop.report, shop).results.copy(Shop().report()) == expected
+
+
+COUNT = "with recursive c(n) as (select 1 union all select n + 1 from c where n < ?) select {} as n from c"
+
+
+class Counter(oarlock.SqliteMachine):
+    @oarlock.query
+    def rest(self, count: int, value: str = "n") -> list[int]:
+        cursor = self.db.execute(COUNT.format(value), (count,))
+        cursor.fetchone()
+        rows = cursor.fetchall()
+        assert (cursor.fetchone(), cursor.fetchall()) == (None, [])
+        return [each["n"] for each in rows]
+
+
+@pytest.mark.parametrize("count", [1, 2, 3, 4, 1003, 2500])
+def test_fetchall_returns_the_remaining_rows_in_a_few_steps(
+    count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    steps, check = [], Connection.check
+    monkeypatch.setattr(Connection, "check", lambda self: steps.append(check(self)))
+    (counter := Counter()).rest(1)
+    steps.clear()
+    assert counter.rest(count) == [*range(2, count + 1)]
+    assert len(steps) < 15
+
+
+def test_fetchall_raises_the_error_of_a_late_row() -> None:
+    with pytest.raises(sqlite3.OperationalError, match="integer overflow"):
+        Counter().rest(2500, "iif(n = 2000, abs(-9223372036854775807 - n / 2000), n)")

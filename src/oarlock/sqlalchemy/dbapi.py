@@ -236,7 +236,7 @@ class Cursor:
         return self._show(_NO_RESULT)
 
     def _show(self, result: Result) -> Self:
-        self._result = Result(map(tuple, result), None)  # SQLAlchemy names the columns itself.
+        self._result = result
         self.description = result.description
         self.rowcount, self.lastrowid = result.rowcount, result.lastrowid
         return self
@@ -246,18 +246,18 @@ class Cursor:
 
     def __next__(self) -> Any:
         self._check_open()
-        return next(self._result)
+        return tuple(next(self._result))  # SQLAlchemy names the columns itself.
 
     def fetchone(self) -> Any:
         return next(self, None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
         self._check_open()
-        return self._result.fetchmany(self.arraysize if size is None else size)
+        return [*map(tuple, self._result.fetchmany(self.arraysize if size is None else size))]
 
     def fetchall(self) -> list[Any]:
         self._check_open()
-        return self._result.fetchall()
+        return [*map(tuple, self._result.fetchall())]
 
     def setinputsizes(self, sizes: Any) -> None:
         """Do nothing, as PEP 249 allows."""

@@ -7,7 +7,7 @@ catch it. An error of the disk does not. It is remembered, so that catching it c
 import os
 import sqlite3
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
 from itertools import islice
@@ -65,6 +65,8 @@ _LIMITS = {
 """The defaults of the oldest supported SQLite. Some builds allow more, so a command would fail on others."""
 _CACHE_KIB = 16 << 10
 """The page cache of a connection, and the memory in which it sorts."""
+_BATCH_ROWS = 1000
+"""How many rows `fetchall` takes at a time. An interruption of Python code has to wait for that."""
 MODE_WITHOUT_WAL = "memory" if sys.platform == "win32" else "delete"
 """The journal mode for a database that leaves WAL mode, which is itself a transaction.
 
@@ -232,16 +234,24 @@ class Connection:
         if cursor.description is not None and not statement.has_returning:
             if at_once:
                 return self._result(self._fetch_all(cursor, source), cursor.description)
-            return self._result(iter(partial(self._fetch, cursor.fetchone, source), None), cursor.description)
+            each_row = iter(partial(self._fetch, cursor.fetchone, source), None)
+            result = self._result(each_row, cursor.description)
+            result._batches = partial(self._batches, cursor, source)
+            return result
         # An unfinished write would prevent the savepoint of a nested command.
         rows = self._fetch_all(cursor, source) if statement.has_returning else ()
         count = self.run("select changes()")[0][0] if statement.verb == "with" else cursor.rowcount
         return self._result(rows, cursor.description, count, cursor.lastrowid if count else None)
 
     def _result(self, rows: Iterable[Any], columns: Any, count: int = -1, rowid: int | None = None) -> Cursor:
-        if columns is not None and not self._rules.runs_everywhere:
-            rows = map(row_class(columns), rows)
-        return Cursor(rows, columns, count, rowid)
+        return Cursor(self._named(rows, columns), columns, count, rowid)
+
+    def _named(self, rows: Iterable[Any], columns: Any) -> Iterable[Any]:
+        return rows if columns is None or self._rules.runs_everywhere else map(row_class(columns), rows)
+
+    def _batches(self, cursor: sqlite3.Cursor, source: _Source) -> Iterator[Iterable[Any]]:
+        while rows := self._fetch(partial(cursor.fetchmany, _BATCH_ROWS), source):
+            yield self._named(rows, cursor.description)
 
     def _fetch_all(self, cursor: sqlite3.Cursor, source: _Source) -> list[Any]:
         with closing(cursor):  # After an error, its traceback would keep the statement running.
@@ -396,12 +406,14 @@ class Cursor:
         description: The columns, as in `sqlite3`.
     """
 
-    __slots__ = ("_rows", "description", "lastrowid", "rowcount")
+    __slots__ = ("_batches", "_rows", "description", "lastrowid", "rowcount")
 
     def __init__(
         self, rows: Iterable[Any], description: Any, rowcount: int = -1, lastrowid: int | None = None
     ) -> None:
         self._rows = iter(rows)
+        self._batches: Callable[[], Iterable[Iterable[Any]]] = tuple
+        """Takes the same rows from SQLite, without running Python code for each."""
         self.description, self.rowcount, self.lastrowid = description, rowcount, lastrowid
 
     def __iter__(self) -> Self:
@@ -420,4 +432,9 @@ class Cursor:
 
     def fetchall(self) -> list[Any]:
         """Return the remaining rows."""
-        return list(self._rows)
+        rows = self.fetchmany(2)  # Batches are not worth it for one row, and need an unfinished statement.
+        if len(rows) == 2:
+            for batch in self._batches():
+                rows += batch
+            rows += self._rows
+        return rows
