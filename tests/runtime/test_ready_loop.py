@@ -45,7 +45,7 @@ from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.metrics import RuntimeMetrics
-from oarlock.runtime.owner import Owner
+from oarlock.runtime.owner import Owner, Services
 from oarlock.runtime.proposals import ANY, Proposals
 from oarlock.runtime.reads import Reads
 from oarlock.runtime.ready_loop import ReadyLoop
@@ -127,6 +127,7 @@ class Bench:
             observations=observations,
             events=turning_points,
             on_configuration=on_configuration,
+            on_term=lambda: None,
             standby=None,
             executor=None,
         )
@@ -143,6 +144,7 @@ class Bench:
             observations=observations,
             events=turning_points,
             on_configuration=on_configuration,
+            services=Services(),
             on_failure=self.failures.append,
         )
         self.sent: list[Message] = []
@@ -452,7 +454,7 @@ async def test_a_write_for_which_only_an_acknowledgement_waits_does_not_run_the_
     bench = Bench()
     await bench.receive(append(2))
     runs = []
-    bench.ready_loop.is_watched = lambda: runs.append(None) or True
+    bench.ready_loop.services.is_watched = lambda: runs.append(None) or True
     assert acknowledged(await bench.durable()) == [2]
     assert not runs
     await bench.receive(append(2, previous=(2, 2)))

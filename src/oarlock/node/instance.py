@@ -189,6 +189,7 @@ class MemberInstance(Owner):
         peers = None if directory is None else stored_peers(directory.path, self._files)
         former_peers = self._stored_former_peers(directory)
         settled = None if peers is None or join_response else peers.settled
+        self.services = application.services()
         self.cluster_id, self.parent_history_id = cluster_id, history.parent[1]
         self.was_bootstrapped = bool(history.id) or history.origin in (Origin.RESTORE, Origin.RECOVERY)
         self.runtime = runtime = Runtime(

@@ -19,6 +19,7 @@ from oarlock.node.rules import State
 from oarlock.node.self_adding import VOTERS_DEFAULT, Callers
 from oarlock.raft import Config, Configuration, Member, NodeId
 from oarlock.runtime.abilities import Abilities
+from oarlock.runtime.owner import Services
 from oarlock.runtime.ports import Transport
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
@@ -191,6 +192,10 @@ class Application(ABC):
     @abstractmethod
     def abilities(self, machine: Machine) -> Abilities:
         """Describe the state machine that `open` has just returned."""
+
+    def services(self) -> Services:
+        """Return what answers the runtime's questions about the clients. This is asked after each `open`."""
+        return Services()
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:  # noqa: B027
         """Start the services of a member that has loaded its log."""

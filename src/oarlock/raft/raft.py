@@ -97,6 +97,7 @@ class Raft:
         configurations: the stored configuration entries after the snapshot, up to `base`.
         trace: called with every `oarlock.raft.trace.Event`.
         on_turning_point: called only with cluster events, such as elections and membership changes.
+        unrepeatable_index, may_write_snapshot: see the attributes of `snapshots`.
 
     Raises:
         StorageError: the stored log is inconsistent, or entries are missing at its end.
@@ -116,6 +117,8 @@ class Raft:
         configurations: Sequence[Entry] = (),
         trace: Callable[[trace.Event], None] | None = None,
         on_turning_point: Callable[[trace.Event], None] | None = None,
+        unrepeatable_index: Callable[[], Index] | None = None,
+        may_write_snapshot: Callable[[], bool] | None = None,
     ) -> None:
         covered = NO_SNAPSHOT if snapshot is None else snapshot.snapshot
         self.config = config
@@ -135,7 +138,7 @@ class Raft:
         invariant(self.log.base_index <= applied_index, "the log starts at or before the applied index")
         self.applied_index: Index = applied_index
         self.durable = Durability(self.log, hard_state, config.stall_timeout)
-        self.snapshots = SnapshotState(self, snapshot)
+        self.snapshots = SnapshotState(self, snapshot, unrepeatable_index, may_write_snapshot)
         self.configurations = ConfigurationHistory(covered)
         for known in (configurations, entries):
             self.configurations.appended(entry for entry in known if entry.index > self.configurations.index)

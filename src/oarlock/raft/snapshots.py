@@ -45,7 +45,13 @@ class SnapshotState:
         newest: the newest durable snapshot, or None.
     """
 
-    def __init__(self, raft: Raft, newest: StoredSnapshot | None) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        newest: StoredSnapshot | None,
+        unrepeatable_index: Callable[[], Index] | None,
+        may_write: Callable[[], bool] | None,
+    ) -> None:
         self._raft = raft
         self.newest = newest
         """The newest durable snapshot. The log on disk always has all entries after this snapshot."""
@@ -67,9 +73,9 @@ class SnapshotState:
         """Index of the snapshot that is replacing the state machine's state, or 0."""
         self.unverified = False
         """Whether the state machine may be corrupt, for example because a consistency check is pending."""
-        self.unrepeatable_index: Callable[[], Index] | None = None
+        self.unrepeatable_index = unrepeatable_index
         """Returns the last entry that an empty member must get in a snapshot instead of applying it, or 0."""
-        self.may_write: Callable[[], bool] | None = None
+        self.may_write = may_write
         """Returns False while no snapshot may be written, so followers need the entries after `newest`."""
         self.is_failing = False
         """Whether the driver has given up writing a snapshot for an empty member."""

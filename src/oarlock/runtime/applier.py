@@ -103,13 +103,11 @@ class Applier:
     on_configuration: Callable[[], None]
     standby: Standby | None
     executor: Executor | None
-    on_term: Callable[[], None] = lambda: None
+    on_term: Callable[[], None]
     pace: ApplyPace | None = None
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
-        if (standby := self.standby) is not None:
-            self.raft.snapshots.may_write = lambda: standby.may_snapshot
         self._term = 0
         self._task: asyncio.Task[None] | None = None
         """Applies a batch that is slow or waits for disk space."""

@@ -7,6 +7,7 @@ Commands run on the event loop, and nothing can overtake one that is logged. So 
 from collections.abc import Callable
 
 from oarlock.machine.execution.on_leader.executor import BATCH_SECONDS
+from oarlock.runtime.owner import Services
 
 SLICE_SECONDS = 0.035
 """How long a slice should take."""
@@ -27,14 +28,13 @@ class ApplyPace:
     Attributes:
         clock: Measures work on the event loop, whose own clock may stand still during a callback.
         window: How many of this member's commands should be pending at most.
-        on_slice: Called after each slice, with the seconds that the other committed entries will take.
     """
 
-    def __init__(self, clock: Callable[[], float]) -> None:
+    def __init__(self, clock: Callable[[], float], services: Services) -> None:
         self.clock = clock
         self.window: float = _WINDOW_UNTRIED
         self._applied_at = self._widened_at = clock()
-        self.on_slice: Callable[[float], None] = lambda seconds: None
+        self._services = services
         self._cost = _COST_MIN
         """The seconds for applying one entry."""
         self._leader_cost = _COST_MIN
@@ -71,7 +71,7 @@ class ApplyPace:
         self._applied_at = now
         self._next_batch_at = max(self._next_batch_at, now + min(on_leader, BATCH_SECONDS))
         self._resize()
-        self.on_slice(lag * self._cost)
+        self._services.on_slice(lag * self._cost)
 
     def widen(self) -> None:
         """Note that the window is full, although there is nothing to apply."""

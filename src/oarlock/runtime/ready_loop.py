@@ -34,6 +34,7 @@ from oarlock.runtime.drain import Drain
 from oarlock.runtime.gathering import Gathering
 from oarlock.runtime.leader_changes import LeaderChangeLogger
 from oarlock.runtime.metrics import RuntimeMetrics
+from oarlock.runtime.owner import Services
 from oarlock.runtime.ports import LogStorage
 from oarlock.runtime.proposals import Proposals
 from oarlock.runtime.reads import Reads
@@ -66,7 +67,6 @@ class ReadyLoop:
         on_failure: called with the error if this member cannot continue.
         on_fork: called with the leader's ID and the error if the leader lacks committed entries. Without an
             `on_fork` callback, this member stops when it finds that the leader lacks committed entries.
-        is_watched: returns whether clients watch the state machine for changes.
         sequencer: runs commands before they are logged, if the state is a database.
         drain: holds those commands back while a member stops.
     """
@@ -82,10 +82,10 @@ class ReadyLoop:
     conditions: ConditionWaiters
     observations: RuntimeMetrics
     events: ClusterEvents
+    services: Services
     on_configuration: Callable[[], None]
     on_failure: Callable[[BaseException], None]
     on_fork: Callable[[int, LogForked], None] | None = None
-    is_watched: Callable[[], bool] = lambda: True
     sequencer: Sequencer | None = None
     drain: Drain | None = None
 
@@ -172,7 +172,7 @@ class ReadyLoop:
             if self.reads.queued:
                 self.reads.ask(self.raft, now)
             has_callers = self.proposals.count or self.reads.count
-            self.raft.apply_policy.unwatched = not (has_callers or self.is_watched())
+            self.raft.apply_policy.unwatched = not (has_callers or self.services.is_watched())
             ready = self.raft.ready()
             if ready is not None:
                 self._process(ready)

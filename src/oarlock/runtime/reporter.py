@@ -10,7 +10,7 @@ from oarlock.runtime.owner import Owner
 from oarlock.runtime.ports import Transport
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.startup import Startup
-from oarlock.runtime.status import Difference, MachineStatus, Status, ended, hexadecimal, member_status
+from oarlock.runtime.status import Difference, Status, ended, hexadecimal, member_status
 
 
 class Reporter:
@@ -18,9 +18,6 @@ class Reporter:
 
     Args:
         failed, removed: see `Runtime`.
-
-    Attributes:
-        machine_status: returns the versions of a user-defined state machine.
     """
 
     def __init__(
@@ -34,7 +31,6 @@ class Reporter:
     ) -> None:
         self._transport, self._clock, self._startup = transport, clock, startup
         self._failed, self._removed = failed, removed
-        self.machine_status: Callable[[], MachineStatus] | None = None
         self._owner = owner
 
     def status(
@@ -54,7 +50,7 @@ class Reporter:
             cluster_id=hexadecimal(self._owner.cluster_id),
             difference=difference,
             starting=self._startup.unfinished(),
-            machine=None if self.machine_status is None else self.machine_status(),
+            machine=self._owner.services.machine_status(),
         )
         status = self._owner.describe(replace(status, unready=self._startup.health_problem()))
         if paused:

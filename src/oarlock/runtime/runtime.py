@@ -86,11 +86,6 @@ class Runtime(metaclass=Slotted):
         cluster_id: see `Owner`.
         reporter: assembles the status.
         startup: the conditions that finish the start of this member, and make it healthy.
-        is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
-            entries in larger batches.
-        on_overdue: called with the `request` and the term of a command that was sent, but has timed out.
-        is_left_to_caller: see `Proposals`.
-        explain_wait: returns why commands wait, if it is known.
         jobs: the work that the application does as the leader, which stops before a planned handover.
         own_entry: keeps this member's entry in the configuration up to date. It is set by `start`.
         departure: what is known about this member's coming stop.
@@ -120,7 +115,7 @@ class Runtime(metaclass=Slotted):
         refuse_when_full: bool = False,
         backlog_seconds: float = 0.0,
     ) -> None:
-        self.owner = owner
+        self.owner, services = owner, owner.services
         self.cluster_id = owner.cluster_id
         self._difference: Difference | None = None
         self.startup = startup = Startup()
@@ -129,10 +124,6 @@ class Runtime(metaclass=Slotted):
         startup.require(Step.MOVE, lambda: not self._addresses.moved)
         startup.require_for_health(Step.PROMOTION, lambda: self.own_entry.role_problem())
         self.departure = Departure()
-        self.is_watched: Callable[[], bool] = lambda: True
-        self.on_overdue: Callable[[Any, Term], None] = lambda request, term: None
-        self.is_left_to_caller: Callable[[Any, int], bool] = lambda request, losses: False
-        self.explain_wait: Callable[[], str] = lambda: ""
         self.has_requests = self._snapshot_at_close = False
         self._paused, self._paused_until = "", 0.0
         self._loop = loop = asyncio.get_running_loop()
@@ -156,7 +147,7 @@ class Runtime(metaclass=Slotted):
         self._group = group
         self._host = msgspec.structs.replace(host or Host(), wake=self._wake, fail=self.fail)
         self._clock = self._host.clock
-        self.pace = ApplyPace(self._clock)
+        self.pace = ApplyPace(self._clock, services)
         self.in_thread = self._host.in_thread
         self.limits = limits or RuntimeLimits()
         self._vetting = founding
@@ -189,12 +180,12 @@ class Runtime(metaclass=Slotted):
             bytes_max=self.limits.proposal_bytes_max,
             batch_bytes_max=self.limits.batch_bytes_max,
             grace=lambda: backlog_seconds if self.has_backlog else 0.0,
-            on_overdue=lambda request, term: self.on_overdue(request, term),
+            on_overdue=services.on_overdue,
             keeps_order=abilities.standby is not None,
-            is_left_to_caller=lambda request, losses: self.is_left_to_caller(request, losses),
+            is_left_to_caller=services.is_left_to_caller,
             ended_with_transfer=lambda term: self.raft.ended_with_transfer(term),
             was_interrupted=self.interruptions.includes,
-            explain=lambda: owner.explain_timeout() or self.explain_wait(),
+            explain=lambda: owner.explain_timeout() or services.explain_wait(),
             wake=self._wake,
         )
         self._reads = Reads(
@@ -290,7 +281,7 @@ class Runtime(metaclass=Slotted):
     def _assemble(self, start: InitialState, snapshots: SnapshotStorage | None) -> ReadyLoop:
         """Create the consensus core and the components that drive it."""
         host, group, machine, abilities = self._host, self._group, self._machine, self._abilities
-        kept = self._config.log_entries_kept
+        standby, kept = abilities.standby, self._config.log_entries_kept
         if snapshots is None:
             kept = None  # a follower may need any entry
         elif kept is None:
@@ -308,6 +299,8 @@ class Runtime(metaclass=Slotted):
             configurations=start.configurations,
             trace=host.trace,
             on_turning_point=self._events.traced,
+            unrepeatable_index=self.owner.services.unrepeatable_index,
+            may_write_snapshot=None if standby is None else lambda: standby.may_snapshot,
         )
         self._snapshots = SnapshotWriter(
             raft,
@@ -353,8 +346,8 @@ class Runtime(metaclass=Slotted):
             events=self._events,
             on_configuration=self._on_configuration,
             on_term=self._on_commit,
-            pace=None if abilities.standby is None else self.pace,
-            standby=abilities.standby,
+            pace=None if standby is None else self.pace,
+            standby=standby,
             executor=None if database is None else database.executor,
         )
         if database is not None:
@@ -373,7 +366,7 @@ class Runtime(metaclass=Slotted):
             conditions=self._conditions,
             observations=self.observations,
             events=self._events,
-            is_watched=lambda: self.is_watched(),
+            services=self.owner.services,
             on_configuration=self._on_configuration,
             on_failure=self._on_failure,
             sequencer=self.sequencer,
@@ -913,6 +906,9 @@ class Runtime(metaclass=Slotted):
     def forwards_slowly(self) -> bool:
         """Whether commands keep waiting for the link to the leader, as they would not elsewhere."""
         return self.raft.slow_forwarding.persists(self._clock())
+
+    def is_watched(self) -> bool:
+        return self.owner.services.is_watched()
 
     def is_connected(self, member: NodeId) -> bool:
         """Return whether there is a connection to another member."""

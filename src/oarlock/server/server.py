@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from random import Random
-from typing import Any, cast
+from typing import Any, cast, override
 
 from msgspec.structs import replace
 
@@ -32,6 +32,7 @@ from oarlock.rpc.grpc import Limits as GrpcLimits
 from oarlock.rpc.grpc import Server as GrpcServer
 from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.metrics import Histogram
+from oarlock.runtime.owner import Services
 from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import (
@@ -84,7 +85,7 @@ VERSION = {
 }
 
 
-class Server(Application):
+class Server(Application, Services):
     """A running member of a cluster. Start it inside a running event loop.
 
     Args:
@@ -99,6 +100,7 @@ class Server(Application):
         self._store_manager = StoreManager()
         self._latencies: defaultdict[str, Histogram] = defaultdict(lambda: Histogram(CALL_BOUNDS))
         self._node: Node | None = None
+        self._hub: api.WatchHub | None = None
         self._stopping = False
         self._began = time.monotonic()
         # Set by `start` and `open`.
@@ -218,6 +220,7 @@ class Server(Application):
     def open(self, directory: DataDir | None, parts: AsyncExitStack) -> InstrumentedStore:
         if directory is None:
             raise UsageError("a server needs a data directory")
+        self._hub = None
         mark = directory.mark_store()
         mark.note_crashes()
         mark.writing(OPENING_NS)
@@ -226,6 +229,13 @@ class Server(Application):
         self._store.mark = mark
         mark.written()
         return self._store
+
+    def services(self) -> Services:
+        return self
+
+    @override
+    def is_watched(self) -> bool:
+        return self._hub is None or self._hub.has_synced()
 
     def has_started(self, learner: Member) -> bool:
         return bool(learner.name)
@@ -278,8 +288,7 @@ class Server(Application):
             return tuple(AlarmStatus(_Alarm.Name(kind), f"{member:x}") for kind, member in active)
 
         pages = StatusPages(replica, VERSION, alarms)
-        hub = api.WatchHub(store)
-        replica.is_watched = hub.has_synced
+        self._hub = hub = api.WatchHub(store)
         metrics = Metrics(replica, store, server, hub, self._latencies, settings.quota_backend_bytes)
         gateway = api.Gateway(server) if settings.enable_grpc_gateway else pages
         server.http = HttpRouter(settings, gateway, metrics, pages)

@@ -68,6 +68,11 @@ class MixedMember(SimMember):
         parts.callback(self._close_machine)
         return self.machine
 
+    def report_watchers(self, has_watchers: Any) -> None:
+        super().report_watchers(has_watchers)
+        if self.is_earlier:
+            self.runtime.is_watched = has_watchers
+
     def abilities(self, machine: Any) -> Any:
         if not self.is_earlier:
             return super().abilities(machine)

@@ -44,6 +44,7 @@ from oarlock.node.rules import State
 from oarlock.node.self_adding import Callers
 from oarlock.raft import Config, Member
 from oarlock.runtime.abilities import Abilities
+from oarlock.runtime.owner import Services
 from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.runtime import Runtime
@@ -143,6 +144,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     async def start(
         self,
         machine: CheckedMachine,
+        services: Services,
         parts: AsyncExitStack,
         metrics: MoreMetrics = tuple,
         describe: Callable[[Status], Status] = lambda status: status,
@@ -162,7 +164,9 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         await warn_if_loopback(self.address)
         if self.origin.bootstrap_expect:
             allow_at_exit(STOP_SECONDS)
-        return await when_released(self.data_dir, lambda: self._start(machine, parts, metrics, describe))
+        return await when_released(
+            self.data_dir, lambda: self._start(machine, services, parts, metrics, describe)
+        )
 
     async def at_listed_address(self) -> Assembly:
         """Return these settings with the address that DNS has for this machine, in place of a guessed one."""
@@ -200,6 +204,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     async def _start(
         self,
         machine: CheckedMachine,
+        services: Services,
         parts: AsyncExitStack,
         metrics: MoreMetrics,
         describe: Callable[[Status], Status],
@@ -245,7 +250,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             surveys=True,
             backups=backups,
         )
-        application = _Embedded(self, machine, describe)
+        application = _Embedded(self, machine, services, describe)
         node = Node(settings, application, environment)
         async with AsyncExitStack() as opened:
             listen = application.prepare_pages(node, opened, metrics)
@@ -292,10 +297,15 @@ class _Embedded(Application):
     """Wraps an application's state machine, which cannot be reopened once it has applied an entry."""
 
     def __init__(
-        self, assembly: Assembly, machine: CheckedMachine, describe: Callable[[Status], Status]
+        self,
+        assembly: Assembly,
+        machine: CheckedMachine,
+        services: Services,
+        describe: Callable[[Status], Status],
     ) -> None:
         self._assembly = assembly
         self._machine = machine
+        self._services = services
         self._describe = describe
         self._pages: Pages | None = None
         self._is_new = False
@@ -330,6 +340,9 @@ class _Embedded(Application):
 
     def abilities(self, machine: Machine) -> Abilities:
         return self._machine.abilities(unload=self._assembly.unload)
+
+    def services(self) -> Services:
+        return self._services
 
     def explain_timeout(self, runtime: Runtime) -> str:
         return connection_problem(runtime)

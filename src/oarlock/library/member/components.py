@@ -4,16 +4,15 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, override
 
 from msgspec.structs import replace
 
 from oarlock.errors import OarlockError
 from oarlock.library.access import Access
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.consistency.new_members import send_snapshots_to_new_members
+from oarlock.library.consistency.new_members import has_stable_commands, unrepeatable_index
 from oarlock.library.context.caller import CallerVariables
 from oarlock.library.deployment.deployment import Deployment
 from oarlock.library.large_captures import LargeCaptures
@@ -31,6 +30,8 @@ from oarlock.library.versions.peer_table import PeerTable
 from oarlock.library.versions.rollout import Rollout
 from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.raft import Index, Term
+from oarlock.runtime.owner import Services
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import MachineStatus
 
@@ -48,11 +49,11 @@ class TimerOptions(NamedTuple):
     wrap_host: Callable[[TimerHost], TimerHost] | None = None
 
 
-class Components:
+class Components(Services):
     """The checked state machine, the safeguards, the frontend and the client service of one member.
 
-    The caller starts a `Runtime` with `machine`, and passes that runtime to `start`. Sockets and threads are
-    left to the caller, so that the simulator can run all of this.
+    The caller starts a `Runtime` with `machine` and with this object as its services, and passes that runtime
+    to `start`. Sockets and threads are left to the caller, so that the simulator can run all of this.
 
     Args:
         data_dir: Where checksums and quarantined states are kept. None: nothing is stored.
@@ -97,6 +98,7 @@ class Components:
         self._has_worker = has_worker
         self._variables = variables or CallerVariables()
         self._runtime: Runtime | None = None
+        self._has_parts = self._sends_snapshots = False
         self._features: Features | None = None
         self.machine = CheckedMachine(
             adapter,
@@ -160,7 +162,7 @@ class Components:
             unproposed=lambda: self.frontend.admission.waiting_calls(),
         )
         parts.push_async_callback(machine.captures.close)
-        send_snapshots_to_new_members(runtime.raft, machine)
+        self._sends_snapshots = not has_stable_commands(machine)
         trusted = asyncio.Event()
         trusted.set()
         table = PeerTable(runtime)
@@ -203,9 +205,7 @@ class Components:
         self.time_of_day = time_of_day = TimeOfDay(runtime, timers.wall_clock)
         host = MemberTimers(frontend, builds.servers, time_of_day)
         self._timers = Timers(host if timers.wrap_host is None else timers.wrap_host(host))
-        # The runtime is older than everything above, so it cannot get these two as arguments.
-        runtime.reporter.machine_status = partial(self._status, runtime)
-        runtime.is_watched = frontend.is_watched
+        self._has_parts = True
 
         tasks.spawn(table.run)
         await safeguards.start(parts, tasks, admin_handlers, builds.stand_by_without_state)
@@ -225,6 +225,38 @@ class Components:
         """Run the scheduled backups, and report them in the status. Call it after `start`."""
         self._backups = schedule
         self.tasks.spawn(schedule.run)
+
+    # ---- Called by the runtime, which already runs before `start` has built the parts
+
+    @override
+    def is_watched(self) -> bool:
+        return not self._has_parts or self.frontend.is_watched()
+
+    @override
+    def on_slice(self, lag_seconds: float) -> None:
+        if self._has_parts:
+            self.frontend.admission.after_slice(lag_seconds)
+
+    @override
+    def on_overdue(self, request: Any, term: Term) -> None:
+        if self._has_parts:
+            self.frontend.proposer.retries.note_overdue(request, term)
+
+    @override
+    def is_left_to_caller(self, request: Any, losses: int) -> bool:
+        return self._has_parts and self.frontend.proposer.retries.is_left_to_session(request, losses)
+
+    @override
+    def explain_wait(self) -> str:
+        return self.rollout.explain_wait() if self._has_parts else ""
+
+    @override
+    def unrepeatable_index(self) -> Index:
+        return unrepeatable_index(self.machine) if self._sends_snapshots else 0
+
+    @override
+    def machine_status(self) -> MachineStatus | None:
+        return self._status(self.frontend.runtime) if self._has_parts else None
 
     def _status(self, runtime: Runtime) -> MachineStatus:
         name, seconds = ("", 0.0) if runtime.sequencer is None else runtime.sequencer.long_command()

@@ -233,7 +233,7 @@ class LocalAccess(MemberAccess):
             parts.callback(tracker.note_outdated, False)
         try:
             return await assembly.start(
-                components.machine, parts, partial(self._more_metrics, self), self._describe
+                components.machine, components, parts, partial(self._more_metrics, self), self._describe
             )
         except StorageError as error:
             if self._machine.backend.no_snapshots and error.code == "cannot_restore":

@@ -88,7 +88,6 @@ class Admission:
         """What the members had announced when a command last waited for an upgrade that did not come."""
         self._bound_repeat = self._repeat
         """Each pending command keeps this. One object for each would set off the garbage collector."""
-        self._runtime.pace.on_slice = self._after_slice
         self._refused = commands.refused
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
         self._takes_records = any(each.spec.takes_records for each in commands.by_name.values())
@@ -356,7 +355,7 @@ class Admission:
         if obstacle == _STARTING:
             obstacle = why_still_starting(self._runtime)
         why = (router and router.obstacle()) or ("" if obstacle in (_CLOSED, _FULL) else obstacle)
-        why = why or self._runtime.explain_wait()
+        why = why or self._rollout.explain_wait()
         self._leave(ticket, refusal() if is_overloaded else RequestTimeout(ticket.timeout, False, why))
 
     def _start_prerequisite(self, ticket: Ticket) -> None:
@@ -371,7 +370,7 @@ class Admission:
         if ticket.prerequisite is not None:
             ticket.task, ticket.prerequisite = self._loop.create_task(run(ticket.prerequisite)), None
 
-    def _after_slice(self, lag_seconds: float) -> None:
+    def after_slice(self, lag_seconds: float) -> None:
         self._overload.report_lag(lag_seconds)
         self.wake()
 

@@ -385,7 +385,7 @@ class RemoteService(Service):
     def _explain(self, timeout: RequestTimeout) -> str:
         """Say why a read barrier has timed out. It needs a quorum, and then waits for committed entries."""
         runtime, router = self.frontend.runtime, self.frontend.reads.router
-        why = MIGRATING if timeout._why == MIGRATING else runtime.explain_wait()
+        why = MIGRATING if timeout._why == MIGRATING else runtime.owner.services.explain_wait()
         if router is not None and runtime.stands_by:  # It does not wait for entries, but for another build.
             why = router.obstacle() or why
         if not why and runtime.applied_index < runtime.commit_index:

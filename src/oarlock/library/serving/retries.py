@@ -66,19 +66,18 @@ class Retries:
         self.overdue: dict[tuple[int, int], Term] = {}
         self._retried: dict[tuple[int, int], None] = {}
         """The latest commands that have arrived as retries."""
-        runtime.on_overdue, runtime.is_left_to_caller = self._note_overdue, self._is_left_to_session
 
     def note_retry(self, call: Call) -> None:
         self._retried[call.session, call.serial] = None
         if len(self._retried) > self._runtime.limits.proposals_max:
             del self._retried[next(iter(self._retried))]
 
-    def _is_left_to_session(self, call: object, losses: int) -> bool:
+    def is_left_to_session(self, call: object, losses: int) -> bool:
         if not (isinstance(call, Call) and call.serial):
             return False
         return losses > 1 or (call.session, call.serial) in self._retried
 
-    def _note_overdue(self, call: object, term: Term) -> None:
+    def note_overdue(self, call: object, term: Term) -> None:
         if isinstance(call, Call) and call.serial:
             self.overdue[call.session, call.serial] = term
             if len(self.overdue) > self._runtime.limits.proposals_max:

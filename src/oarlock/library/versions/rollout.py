@@ -102,7 +102,6 @@ class Rollout:
         self._logged: tuple[Term, bytes] = (0, b"")
         """The term and the command of the last switch that this member proposed."""
         runtime.startup.require(Step.VERSIONS, self._is_settled)
-        runtime.explain_wait = self._explain_wait
 
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""
@@ -155,7 +154,8 @@ class Rollout:
         """Whether commands wait for an upgrade of the database."""
         return any(each is not None and each.is_migrating for each in self.announced().values())
 
-    def _explain_wait(self) -> str:
+    def explain_wait(self) -> str:
+        """Return why commands wait, or ""."""
         if self.is_migrating:
             return MIGRATING
         sequencer = self._runtime.sequencer

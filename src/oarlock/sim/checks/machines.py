@@ -24,6 +24,7 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.entries import EXECUTED_PREFIX, FRAGMENT_PREFIX, decode_executed
 from oarlock.machine.values.calls import Call
 from oarlock.runtime.abilities import Abilities
+from oarlock.runtime.owner import Services
 
 if TYPE_CHECKING:
     from oarlock.server.kv import Store
@@ -54,6 +55,9 @@ class WithAbilities(ABC):
 
     @abstractmethod
     def abilities(self) -> Abilities: ...
+
+    def services(self) -> Services:
+        return Services()
 
 
 class AdapterWrapper(WithAbilities):

@@ -19,7 +19,7 @@ import asyncio
 import shutil
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, cast, override
 
 from oarlock.errors import DataDirError, DiskFailure, Stopped, StorageError, UsageError
 from oarlock.machine import Machine
@@ -30,6 +30,7 @@ from oarlock.node.self_adding import Callers
 from oarlock.node.suspect_data import SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Member, NodeId
 from oarlock.runtime.abilities import Abilities
+from oarlock.runtime.owner import Services
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits
 from oarlock.runtime.status import Status
@@ -53,7 +54,7 @@ _NEXT_ID = 10_000
 """The increment between a member's ID and the ID with which it rejoins after losing its data."""
 
 
-class SimMember(Application):
+class SimMember(Application, Services):
     """One member of the simulated cluster, with its host, its disk and its current process.
 
     Args:
@@ -142,6 +143,8 @@ class SimMember(Application):
         self._rotten_before: list[BitFlip] = []
         self._had_kept_copy = False
         self._abilities: Abilities
+        self._services: Services = self
+        self._has_watchers: Callable[[], bool] | None = None
         self._clock_rate = 1.0
 
     @property
@@ -529,6 +532,8 @@ class SimMember(Application):
         self._abilities = (
             machine.abilities() if isinstance(machine, WithAbilities) else Abilities.of_plain(machine)
         )
+        self._services = machine.services() if isinstance(machine, WithAbilities) else self
+        self._has_watchers = None
         keeper = None if self._abilities.database is None else self._abilities.database.keeper
         self._had_kept_copy = keeper is not None and keeper.has_copy
         self.machine = watched = self.observer.watch(self, machine)
@@ -537,6 +542,17 @@ class SimMember(Application):
 
     def abilities(self, machine: Machine) -> Abilities:
         return self._abilities
+
+    def services(self) -> Services:
+        return self._services
+
+    def report_watchers(self, has_watchers: Callable[[], bool]) -> None:
+        """Let a workload without `Services` say whether its clients watch, until the member is reopened."""
+        self._has_watchers = has_watchers
+
+    @override
+    def is_watched(self) -> bool:
+        return self._has_watchers is None or self._has_watchers()
 
     def _close_machine(self) -> None:
         if self.machine is not None:

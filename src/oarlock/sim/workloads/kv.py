@@ -136,7 +136,7 @@ class KvWorkload:
         request: Get | Change,
         answer: Callable[[MemberResponse], None],
     ) -> None:
-        runtime.is_watched = lambda: False  # this workload has no watchers
+        member.report_watchers(lambda: False)  # this workload has no watchers
         if not isinstance(request, Get):
             command = command_of(request)
             self._asked[command] = request

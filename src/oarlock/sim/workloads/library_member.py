@@ -17,6 +17,7 @@ from oarlock.machine import Capture, Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.node.source import SOURCE, read_source
 from oarlock.runtime.abilities import Abilities
+from oarlock.runtime.owner import Services
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.machines import AdapterWrapper
 from oarlock.sim.engine.loop import ProcessLoop
@@ -82,6 +83,9 @@ class LibraryMember(AdapterWrapper):
     def abilities(self) -> Abilities:
         # Without a data directory, a member has no record of its earlier code.
         return replace(self._machine.abilities(unload=None), same_code=None)
+
+    def services(self) -> Services:
+        return self.components
 
     # ---- Machine
 

@@ -126,7 +126,7 @@ class Service:
         self._evidence = evidence
         self._store = store = store_of(member)
         self._hub = WatchHub(store)
-        runtime.is_watched = self._hub.has_synced
+        member.report_watchers(self._hub.has_synced)
         self._quota = Quota(store, runtime, QUOTA_BYTES, TIMEOUT_SECONDS, member.storage or store)
         comparison = CorruptionCheck(store, runtime, COMPARE_SECONDS, TIMEOUT_SECONDS)
         for task in (self._quota.watch(), self._sweep(), comparison.run(), comparison.report_periodically()):
