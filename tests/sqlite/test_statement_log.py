@@ -14,11 +14,11 @@ import pytest
 import oarlock
 from oarlock import Busy, CommandFailed, SessionExpired, UsageError, WrongVersion
 from oarlock.machine import Command
-from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.built_in import sessions
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.sessions import encode_close
 from oarlock.machine.levels import LEVEL
+from oarlock.machine.ports import Diverged
 from oarlock.machine.values.calls import encode_call
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite import recording

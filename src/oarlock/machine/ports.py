@@ -24,6 +24,15 @@ class UnreadableSnapshot(IncompatibleCode):
     """Raised by `Machine.prepare` at a start to begin halted, because a peer's snapshot may be readable."""
 
 
+class Diverged(IncompatibleCode):
+    """A logged statement has another outcome on this member than it had on the leader."""
+
+    difference = ""
+    """The statement and its outcome, without the advice for an operator."""
+    is_precaution = False
+    """Whether the member only expects another outcome, and has applied nothing of the batch."""
+
+
 InThread = Callable[..., Awaitable[Any]]
 """Runs a function in a worker thread and returns its result, like `asyncio.to_thread`."""
 

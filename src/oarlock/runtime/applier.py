@@ -38,8 +38,8 @@ from oarlock.errors import (
 )
 from oarlock.host.garbage import note_processed
 from oarlock.machine import Command, Machine, TakesLong
-from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.execution.on_leader.executor import Executor
+from oarlock.machine.ports import Diverged
 from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.messages import InstallSnapshot
 from oarlock.raft.types import Entry, Index, NodeId, Snapshot, StoredSnapshot

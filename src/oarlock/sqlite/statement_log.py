@@ -13,7 +13,6 @@ from oarlock.machine.backends.base import Upgrades
 from oarlock.machine.backends.entries import (
     EXECUTED_PREFIX,
     FRAGMENT_PREFIX,
-    Diverged,
     Effects,
     Executed,
     Subject,
@@ -21,7 +20,7 @@ from oarlock.machine.backends.entries import (
     decode_fragment,
 )
 from oarlock.machine.execution.causes import text_of
-from oarlock.machine.ports import Command, InThread, Steps, TakesLong
+from oarlock.machine.ports import Command, Diverged, InThread, Steps, TakesLong
 from oarlock.machine.versions import at_version
 from oarlock.sqlite import operator_sql
 from oarlock.sqlite.connection import disk_failure

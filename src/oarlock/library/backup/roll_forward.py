@@ -27,10 +27,10 @@ from oarlock.library.versions.logged_calls import call_in
 from oarlock.machine import CaptureFailed, Command, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
-from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.tenure import BEGIN_TENURE_PREFIX, decode_tenure, runs_application
 from oarlock.machine.fingerprints import SUM_BYTES, conflicts
+from oarlock.machine.ports import Diverged
 from oarlock.machine.snapshots.state_sums import BYTES, comparable, parse_sums
 from oarlock.machine.versions import mark_of
 from oarlock.node.history import landmark_of

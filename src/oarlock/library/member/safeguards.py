@@ -27,7 +27,7 @@ from oarlock.library.versions.features import Features
 from oarlock.library.versions.peer_code import PeerCode
 from oarlock.library.versions.refusals import refusal_of
 from oarlock.library.versions.rollout import Rollout
-from oarlock.machine.backends.entries import Diverged
+from oarlock.machine.ports import Diverged
 from oarlock.raft import NodeId
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import MachineStatus

@@ -19,8 +19,7 @@ from typing import TYPE_CHECKING, cast
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.replay_check import engine_in, warn_of_other_sqlite
 from oarlock.library.versions.sender_checks import CodeReport
-from oarlock.machine.backends.entries import Diverged
-from oarlock.machine.ports import Command, InThread, Steps, TakesLong
+from oarlock.machine.ports import Command, Diverged, InThread, Steps, TakesLong
 from oarlock.monitoring.sqlite_findings import COMPLETE_THE_CHANGE, MIXED_SQLITE, REFUSED_WRITES
 from oarlock.raft import NodeId
 from oarlock.raft.types import NOBODY, Term

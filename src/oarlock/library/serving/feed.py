@@ -14,7 +14,7 @@ from oarlock.host.timeouts import wait_for
 from oarlock.library.applied_commands import CommandBatch, Gap
 from oarlock.library.serving.reads import Reads
 from oarlock.library.serving.routing import Routing
-from oarlock.machine.backends.entries import Diverged
+from oarlock.machine.ports import Diverged
 from oarlock.machine.recent_commands import CommandRecord, RecentCommands
 
 LINGER_SECONDS = 300.0

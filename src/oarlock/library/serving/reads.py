@@ -24,9 +24,9 @@ from oarlock.library.serving.slow_queries import SlowQueries
 from oarlock.library.versions.code_rules import obstacle_of
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.base import QueryInterrupted
-from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.built_in.sessions import encode_close
 from oarlock.machine.clock import QueryClock
+from oarlock.machine.ports import Diverged
 from oarlock.runtime.reads import OnReady
 from oarlock.runtime.runtime import Runtime
 

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from oarlock.errors import IncompatibleCode
 from oarlock.machine.encoding.encoders import encode_msgpack
 
 EXECUTED, FRAGMENT = "oarlock/executed", "oarlock/fragment"
@@ -17,15 +16,6 @@ EXECUTED_PREFIX, FRAGMENT_PREFIX = (b"\x92" + _encode(name) for name in (EXECUTE
 _TRUE = _encode(True)
 OVERDUE = "was undone, because it had kept other commands waiting"
 """The words by which `is_overdue` recognizes a logged failure as that of `command_timeout`."""
-
-
-class Diverged(IncompatibleCode):
-    """A logged statement has another outcome on this member than it had on the leader."""
-
-    difference = ""
-    """The statement and its outcome, without the advice for an operator."""
-    is_precaution = False
-    """Whether the member only expects another outcome, and has applied nothing of the batch."""
 
 
 class NotPortable(Exception):

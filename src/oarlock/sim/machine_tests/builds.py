@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from oarlock.errors import CommandFailed, IncompatibleCode, OarlockError, UsageError, WrongVersion
 from oarlock.library.member.components import TimerOptions
 from oarlock.machine import Command, Machine, StateMachine
-from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.declare import kind_of
+from oarlock.machine.ports import Diverged
 from oarlock.machine.values.calls import encode_call, encode_query, spec_of
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster

@@ -14,10 +14,11 @@ from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.base import StatementLog
 from oarlock.machine.backends.bytes import apply_inline
-from oarlock.machine.backends.entries import Diverged, Executed
+from oarlock.machine.backends.entries import Executed
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.execution.on_leader.executor import Batch, Executor, as_logged
 from oarlock.machine.levels import LEVEL
+from oarlock.machine.ports import Diverged
 from oarlock.machine.values.calls import Call
 from oarlock.sim.machine_tests.canonical_form import show
 from oarlock.sim.machine_tests.execution_history import ROW_ORDER, ExecutionHistory, Finding, name_of

@@ -20,12 +20,12 @@ from oarlock.library.versions.logged_calls import call_in, plain_result
 from oarlock.machine import Capture, CaptureFailed, Command, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
-from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.declare import queries_of
 from oarlock.machine.encoding.round_trip import changed_type
 from oarlock.machine.levels import LEVEL
+from oarlock.machine.ports import Diverged
 from oarlock.machine.values.calls import run_query, spec_of
 from oarlock.runtime.abilities import Abilities, Database
 from oarlock.sim.checks.machines import WithAbilities
