@@ -92,6 +92,21 @@ class Command(msgspec.Struct, frozen=True, gc=False):
     """
 
 
+class Chunks(Iterator[bytes]):
+    """The chunks of a stored snapshot, which can be read more than once.
+
+    Attributes:
+        again: Returns another iterator, which starts at the beginning.
+    """
+
+    def __init__(self, again: Callable[[], Iterator[bytes]]) -> None:
+        self.again = again
+        self._chunks = again()
+
+    def __next__(self) -> bytes:
+        return next(self._chunks)
+
+
 class Capture(Protocol):
     """A point-in-time view of a state machine at one log index, unaffected by later commands."""
 

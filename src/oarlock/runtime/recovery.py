@@ -25,8 +25,7 @@ import msgspec
 from oarlock.errors import DataLost, IncompatibleCode, StorageError, UsageError, with_code
 from oarlock.host.pauses import activity
 from oarlock.machine import Command, InThread, Machine, TakesLong
-from oarlock.machine.ports import UnreadableSnapshot
-from oarlock.machine.snapshots.cursor import Chunks
+from oarlock.machine.ports import Chunks, UnreadableSnapshot
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
 from oarlock.raft.types import (
     COMMAND,

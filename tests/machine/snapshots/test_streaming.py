@@ -21,8 +21,9 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.sorting import sorted_in_steps
+from oarlock.machine.ports import Chunks
 from oarlock.machine.snapshots import cursor, reader
-from oarlock.machine.snapshots.cursor import Chunks, Cursor
+from oarlock.machine.snapshots.cursor import Cursor
 from oarlock.machine.values.calls import encode_call
 from tests.machine.snapshots.test_snapshot import apply
 

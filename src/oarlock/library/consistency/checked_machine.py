@@ -36,9 +36,8 @@ from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.captures import Captures
 from oarlock.machine.dispatcher import Dispatcher
 from oarlock.machine.fingerprints import REMEMBERED
-from oarlock.machine.ports import InThread, Steps, TakesLong, UnreadableSnapshot, run_steps
+from oarlock.machine.ports import Chunks, InThread, Steps, TakesLong, UnreadableSnapshot, run_steps
 from oarlock.machine.snapshots.census import Stepwise
-from oarlock.machine.snapshots.cursor import Chunks
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot

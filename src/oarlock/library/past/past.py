@@ -31,7 +31,7 @@ from oarlock.machine import Command, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.tenure import runs_application
-from oarlock.machine.snapshots.cursor import Chunks
+from oarlock.machine.ports import Chunks
 from oarlock.machine.versions import SWITCH
 from oarlock.raft.membership import decode_configuration
 from oarlock.raft.types import COMMAND, CONFIGURATION, NO_SNAPSHOT, Entry, Snapshot

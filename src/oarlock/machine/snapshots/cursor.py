@@ -1,6 +1,6 @@
 """`Cursor`: reads MessagePack from a stream of chunks, a bounded number of bytes at a time."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -17,21 +17,6 @@ The event loop may have to wait for one slice after each of its system calls, un
 _ARRAY_HEADERS = {**dict.fromkeys(range(0x90, 0xA0), 1), 0xDC: 3, 0xDD: 5}
 _MAP_HEADERS = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 """The first bytes of maps, each with the size of its header."""
-
-
-class Chunks(Iterator[bytes]):
-    """The chunks of a stored snapshot, which can be read more than once.
-
-    Attributes:
-        again: Returns another iterator, which starts at the beginning.
-    """
-
-    def __init__(self, again: Callable[[], Iterator[bytes]]) -> None:
-        self.again = again
-        self._chunks = again()
-
-    def __next__(self) -> bytes:
-        return next(self._chunks)
 
 
 class _Measured(Exception):

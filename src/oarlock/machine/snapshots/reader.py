@@ -24,7 +24,8 @@ from oarlock.machine.evolution.remedies import Remedies
 from oarlock.machine.evolution.state_names import names_in
 from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.parts import Parts, keeping_parts
-from oarlock.machine.snapshots.cursor import Chunks, Cursor
+from oarlock.machine.ports import Chunks
+from oarlock.machine.snapshots.cursor import Cursor
 from oarlock.machine.snapshots.format import (
     DecodedSnapshot,
     SnapshotContent,
