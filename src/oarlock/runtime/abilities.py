@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from oarlock.machine import Machine
-from oarlock.machine.backends.keeper import Keeper
 from oarlock.machine.execution.on_leader.executor import Executor, SenderGuard
+from oarlock.machine.ports import Keeper
 from oarlock.raft import Entry
 from oarlock.runtime.standby import Standby
 

@@ -6,7 +6,7 @@ Commands run on the event loop, and nothing can overtake one that is logged. So 
 
 from collections.abc import Callable
 
-from oarlock.machine.execution.on_leader.executor import BATCH_SECONDS
+from oarlock.machine.ports import BATCH_SECONDS
 from oarlock.runtime.owner import Services
 
 SLICE_SECONDS = 0.035

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from oarlock.errors import StorageError
 from oarlock.machine import InThread
-from oarlock.machine.backends.keeper import Keeper
+from oarlock.machine.ports import Keeper
 from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime.drain import Drain
 from oarlock.runtime.snapshot_writer import SnapshotWriter

@@ -17,13 +17,13 @@ from itertools import chain, islice, takewhile
 
 from oarlock.errors import Busy, OarlockError
 from oarlock.machine.execution.on_leader.executor import (
-    BATCH_SECONDS,
     Batch,
     RunningCommand,
     Sender,
     keepalives_for,
     may_overtake,
 )
+from oarlock.machine.ports import BATCH_SECONDS
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.leader_state import LeaderState
 from oarlock.runtime.abilities import Database

@@ -18,7 +18,7 @@ _log = logging.getLogger("oarlock.sqlite")
 
 
 class SqliteKeeper:
-    """Implements `oarlock.machine.backends.keeper.Keeper`.
+    """Implements `oarlock.machine.ports.Keeper`.
 
     Attributes:
         found: The copy from the previous run, until it is used or deleted.

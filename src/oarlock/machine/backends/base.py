@@ -6,13 +6,12 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
 from oarlock.machine.backends.entries import Effects, Executed
-from oarlock.machine.backends.keeper import Keeper
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.evolution.nodes import Types
-from oarlock.machine.ports import Capture, Command
+from oarlock.machine.ports import Capture, Command, Keeper
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, StateSums, SumKey
 

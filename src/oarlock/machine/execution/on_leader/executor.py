@@ -58,6 +58,7 @@ from oarlock.machine.execution.on_leader.forwarded import without_forwarder
 from oarlock.machine.execution.on_leader.operator_sql import OPERATOR_SQL, run_sql
 from oarlock.machine.execution.on_leader.signatures import Signatures
 from oarlock.machine.levels import Since
+from oarlock.machine.ports import BATCH_SECONDS
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
 from oarlock.machine.versions import BUILT_IN, SWITCH, current_version
 
@@ -65,9 +66,8 @@ if TYPE_CHECKING:
     from oarlock.machine.adapter import MachineAdapter
 
 
-BATCH_SECONDS, _BATCH_BYTES = 0.2, 1 << 20
-"""A batch takes no further call after this time, or from this size. No call runs during its commit, so a
-shorter time would waste more of a busy leader's capacity."""
+_BATCH_BYTES = 1 << 20
+"""A batch takes no further call from this size, or after `BATCH_SECONDS`."""
 LONG_SECONDS = 0.1
 """The statements of a command that has taken so long are applied in a worker thread."""
 _RETRY_SECONDS = 2.0
