@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from oarlock.host.concurrency.cleanups import shielded
-from oarlock.machine import InThread
+from oarlock.machine.ports import InThread
 from oarlock.storage.datadir import write_file
 from oarlock.storage.files import Files
 

@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol, override
 from msgspec.structs import astuple, replace
 
 from oarlock.errors import RequestError, StorageError
-from oarlock.machine import Machine
+from oarlock.machine.ports import Machine
 from oarlock.node import quarantine, rules
 from oarlock.node.background_files import BackgroundFiles
 from oarlock.node.disk_probe import start_probing

@@ -13,7 +13,7 @@ import msgspec
 
 from oarlock.errors import StorageError
 from oarlock.host.lookups import AddressInfo, look_up
-from oarlock.machine import Machine
+from oarlock.machine.ports import Machine
 from oarlock.node.backup_bootstrap import Offer
 from oarlock.node.rules import State
 from oarlock.node.self_adding import VOTERS_DEFAULT, Callers

@@ -7,9 +7,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
-from oarlock.machine import Machine
 from oarlock.machine.execution.on_leader.executor import Executor, SenderGuard
-from oarlock.machine.ports import Keeper
+from oarlock.machine.ports import Keeper, Machine
 from oarlock.raft import Entry
 from oarlock.runtime.standby import Standby
 

@@ -37,9 +37,8 @@ from oarlock.errors import (
     with_code,
 )
 from oarlock.host.garbage import note_processed
-from oarlock.machine import Command, Machine, TakesLong
 from oarlock.machine.execution.on_leader.executor import Executor
-from oarlock.machine.ports import Diverged
+from oarlock.machine.ports import Command, Diverged, Machine, TakesLong
 from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.messages import InstallSnapshot
 from oarlock.raft.types import Entry, Index, NodeId, Snapshot, StoredSnapshot
@@ -80,7 +79,7 @@ class Applier:
     """Applies committed entries and snapshots to one member's state machine.
 
     Args:
-        on_configuration: called when a configuration was committed.
+        on_configuration: called when a configuration was committed: `Runtime._on_configuration`.
         standby: see `Abilities`.
         on_term: called before the first entries of a term are applied, while the log still has them.
         pace: if given, entries are applied in slices, between which the event loop does its other work.

@@ -6,8 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from oarlock.errors import StorageError
-from oarlock.machine import InThread
-from oarlock.machine.ports import Keeper
+from oarlock.machine.ports import InThread, Keeper
 from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime.drain import Drain
 from oarlock.runtime.snapshot_writer import SnapshotWriter

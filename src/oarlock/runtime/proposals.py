@@ -46,7 +46,7 @@ from oarlock.errors import (
     invariant,
 )
 from oarlock.lost_commands import lost_error, pause_after
-from oarlock.machine import Command
+from oarlock.machine.ports import Command
 from oarlock.raft import Entry, Raft
 from oarlock.raft.types import COMMAND, NOBODY, Term
 from oarlock.runtime.deadlines import DeadlineTimer, report

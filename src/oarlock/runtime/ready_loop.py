@@ -62,9 +62,9 @@ class ReadyLoop:
     """Connects one Raft core to storage, transport and state machine, and processes its output.
 
     Args:
-        send: sends messages to other members.
-        on_configuration: called when the configuration in effect changed.
-        on_failure: called with the error if this member cannot continue.
+        send: sends messages to other members: `oarlock.runtime.ports.Transport.send`, for this group.
+        on_configuration: called when the configuration in effect changed: `Runtime._on_configuration`.
+        on_failure: called with the error if this member cannot continue: `Runtime._on_failure`.
         on_fork: called with the leader's ID and the error if the leader lacks committed entries. Without an
             `on_fork` callback, this member stops when it finds that the leader lacks committed entries.
         sequencer: runs commands before they are logged, if the state is a database.

@@ -24,8 +24,7 @@ import msgspec
 
 from oarlock.errors import DataLost, IncompatibleCode, StorageError, UsageError, with_code
 from oarlock.host.pauses import activity
-from oarlock.machine import Command, InThread, Machine, TakesLong
-from oarlock.machine.ports import Chunks, UnreadableSnapshot
+from oarlock.machine.ports import Chunks, Command, InThread, Machine, TakesLong, UnreadableSnapshot
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
 from oarlock.raft.types import (
     COMMAND,

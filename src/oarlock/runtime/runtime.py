@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import Busy, OarlockError, OutOfSpace, RequestError, Stopped, UsageError
-from oarlock.machine import Machine
 from oarlock.machine.execution.on_leader.executor import may_overtake
+from oarlock.machine.ports import Machine
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
 from oarlock.runtime.abilities import Abilities

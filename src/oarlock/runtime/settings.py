@@ -7,7 +7,7 @@ from random import Random
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.machine import InThread
+from oarlock.machine.ports import InThread
 from oarlock.raft.trace import Event
 from oarlock.unbound import unbound
 

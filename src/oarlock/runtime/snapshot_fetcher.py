@@ -39,7 +39,7 @@ from oarlock.errors import (
 from oarlock.host.garbage import free_some
 from oarlock.host.malloc_tuning import return_freed_memory
 from oarlock.host.pauses import activity
-from oarlock.machine import Machine
+from oarlock.machine.ports import Machine
 from oarlock.raft import Raft
 from oarlock.raft.messages import InstallSnapshot
 from oarlock.raft.types import Snapshot, StoredSnapshot

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from oarlock.errors import StorageError
-from oarlock.machine import InThread
+from oarlock.machine.ports import InThread
 from oarlock.raft import Index
 from oarlock.runtime.ports import SnapshotReader, SnapshotStorage
 

@@ -38,8 +38,7 @@ from oarlock.errors import (
     OarlockError,
     StorageError,
 )
-from oarlock.machine import Machine
-from oarlock.machine.ports import Capture, CaptureFailed, DeferredCapture
+from oarlock.machine.ports import Capture, CaptureFailed, DeferredCapture, Machine
 from oarlock.raft import Entry, Index, Raft
 from oarlock.raft.types import Snapshot, StoredSnapshot
 from oarlock.runtime.metrics import RuntimeMetrics
