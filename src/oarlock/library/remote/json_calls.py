@@ -9,6 +9,7 @@ from oarlock.errors import UsageError
 from oarlock.library.named.client.raw_calls import ADVICE, STORING, has_structures, stores_garbage
 from oarlock.library.remote.client import RemoteAccess
 from oarlock.library.remote.messages import EncodeCall, GetSchema, decode_schema
+from oarlock.machine.encoding.encoders import encode_json
 
 
 async def call_with_json(
@@ -29,7 +30,7 @@ async def call_with_json(
         result = await access.submit(call, decode, timeout)
     else:
         result = decode(await access.query_encoded(call, timeout, 0.0))
-    return msgspec.json.encode(_with_text_keys(msgspec.to_builtins(result))).decode()
+    return encode_json(_with_text_keys(msgspec.to_builtins(result))).decode()
 
 
 async def _has_structures(access: RemoteAccess, timeout: float) -> bool:

@@ -1,6 +1,8 @@
 """The JSON codec, compared with the protobuf library's, and with malformed input."""
 
 import json
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -143,3 +145,17 @@ def test_errors_for_hostile_input_stay_short(text: str, complaint: str | tuple[s
         read(text)
     assert refused.value.message.startswith(complaint)
     assert len(refused.value.message) < 300
+
+
+@pytest.mark.processes
+@pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_DATA")
+def test_a_response_that_does_not_fit_into_the_memory_does_not_crash_the_process() -> None:
+    program = """
+import resource
+from oarlock.server.api.gateway.json_messages import encode_plain
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+resource.setrlimit(resource.RLIMIT_DATA, (256 << 20, resource.RLIM_INFINITY))
+encode_plain([bytes(1 << 20)] * 640)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert (done.returncode, done.stderr.split()[-1:]) == (1, ["MemoryError"])

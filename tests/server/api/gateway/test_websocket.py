@@ -177,6 +177,7 @@ async def test_a_response_that_cannot_be_encoded_becomes_an_error(
     async with opened(member, "kv/txn") as socket:
         answer = await asyncio.wait_for(ask(socket, {"success": [{"request_put": {"key": A}}]}), 60)
     assert "was executed, but its response cannot be encoded" in answer["message"]
+    assert "lacks the memory: ask for less" in answer["message"]
 
 
 @pytest.mark.parametrize(("offer", "chosen"), [(("chat", "Bearer", "a.1"), "Bearer"), (("Bearer2",), None)])

@@ -5,6 +5,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.library.member.failure_log import BugReport
 from oarlock.library.remote.failures import Failure
+from oarlock.machine.encoding.encoders import encode_msgpack
 
 LENGTH_BYTES = 4
 
@@ -60,9 +61,8 @@ class Answer(msgspec.Struct, array_like=True, gc=False):
 
 decode_order = msgpack_decoder(Order).decode
 decode_answer = msgpack_decoder(Answer).decode
-_encode = msgspec.msgpack.Encoder().encode
 
 
 def with_length(message: Order | Answer) -> bytes:
-    data = _encode(message)
+    data = encode_msgpack(message)
     return len(data).to_bytes(LENGTH_BYTES) + data
