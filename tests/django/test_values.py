@@ -24,6 +24,8 @@ def test_the_limit_on_arguments_counts_the_bytes_of_utf_8(site: Site) -> None:
     assert site.result(enqueued)["args"] == ["я" * 499_000 + "\\\udc80"]
     with pytest.raises(Raised, match="1,000,000 bytes of JSON, not 1,000,009"):
         site("note.enqueue('я' * 500_000)")
+    with pytest.raises(Raised, match="1,000,000 bytes of JSON, and this has far more"):
+        site("note.enqueue(['x' * 100_000] * 100)")
 
 
 def test_a_time_that_cannot_be_read_back_is_refused(site: Site, oarlock_member: Any) -> None:

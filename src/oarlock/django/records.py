@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from oarlock.batteries import Full
 from oarlock.django.framework import normalize_json
 from oarlock.errors import UsageError
+from oarlock.machine.values.sizes import is_far_beyond
 
 JSON_BYTES_MAX = 1_000_000
 """Limit on a task's arguments, and on its return value. A record with both has to fit into one command."""
@@ -88,11 +89,18 @@ def without_result(record: Record) -> Record:
 
 def to_json(value: object, what: str) -> str:
     """Encode what the framework accepts as an argument or a return value."""
+    # A value that repeats one object could fill the memory. JSON can be less than half of MessagePack's size.
+    if is_far_beyond(value, 2 * JSON_BYTES_MAX, may_shrink=False):
+        raise _too_large(what, "and this has far more")
     text = json.dumps(normalize_json(value), ensure_ascii=False, separators=(",", ":"))
     data = text.encode(errors="backslashreplace")  # This gives a lone surrogate its escape in JSON.
     if len(data) > JSON_BYTES_MAX:
-        raise UsageError(
-            f"{what} may have {JSON_BYTES_MAX:,} bytes of JSON, not {len(data):,}: store the data elsewhere, "
-            "and pass its key"
-        )
+        raise _too_large(what, f"not {len(data):,}")
     return data.decode()
+
+
+def _too_large(what: str, size: str) -> UsageError:
+    return UsageError(
+        f"{what} may have {JSON_BYTES_MAX:,} bytes of JSON, {size}: store the data elsewhere, "
+        "and pass its key"
+    )
