@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from oarlock.library.remote.channel import Channel
-from oarlock.library.remote.messages import REQUEST_BYTES_MAX, GetStatus, Result, frame
+from oarlock.library.remote.messages import REQUEST_BYTES_MAX, GetStatus, Result, Submit, frame
 from oarlock.library.remote.protocol.conversation import Deadlines
 from oarlock.wire.framing import FrameReader
 
@@ -47,3 +47,21 @@ async def test_callers_that_are_answered_together_send_their_next_requests_toget
     await asyncio.gather(*(call_repeatedly() for _ in range(4)))
     channel.connection_lost(None)
     assert writes[-2:] == [4, 4]
+
+
+async def test_a_burst_of_large_requests_is_not_copied_into_one_write():
+    channel, writes = Channel(b"", print), []
+
+    class Member(asyncio.Transport):
+        def is_closing(self):
+            return False
+
+        def write(self, data):
+            writes.append(len(FrameReader().feed(data)))
+
+    channel.connection_made(Member())
+    overdue = Deadlines(*[asyncio.get_running_loop().time()] * 3)
+    request = Submit(bytes(1 << 20), 1.0)
+    await asyncio.gather(*(channel.exchange(request, overdue, REQUEST_BYTES_MAX) for _ in range(4)))
+    channel.connection_lost(None)
+    assert writes == [0, 1, 1, 1, 1]

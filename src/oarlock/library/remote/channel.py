@@ -10,6 +10,9 @@ from oarlock.library.long_polls import time_out
 from oarlock.library.remote.messages import Cancel, Query, Request, Submit, Wait, decode_response, frame
 from oarlock.library.remote.protocol.conversation import Conversation, Deadlines
 
+_SHARED_BYTES_MAX = 64 << 10
+"""A larger request waits for no others, because joining a burst of those would copy all of them at once."""
+
 
 class Channel(asyncio.Protocol):
     """One connection to a member, which matches responses to requests.
@@ -142,7 +145,7 @@ class Channel(asyncio.Protocol):
     def _write(self, data: bytes, is_alone: bool) -> None:
         """Send data. Concurrent requests share a system call, because each one hands over the GIL."""
         self._output.append(data)
-        if is_alone:
+        if is_alone or len(data) > _SHARED_BYTES_MAX:
             self._flush()
         elif len(self._output) == 1:
             self._loop.call_soon(self._flush)
