@@ -6,7 +6,8 @@
     python -m tests.integration.web_reloads --uwsgi "uwsgi --plugin python3" uwsgi
 
 The web server is one of three members, or a remote client. Two members run in this process. uWSGI has to be
-built for the version of Python that runs this.
+built for the version of Python that runs this. If that Python has no libpython, install `pyuwsgi`, and give
+`--uwsgi pyuwsgi`. Put its directory in PYTHONPATH, because a reload leaves the virtual environment.
 """
 
 import argparse
