@@ -2,6 +2,7 @@
 # ruff: noqa: E501
 
 import inspect
+from annotationlib import Format
 
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.declare import commands_of, level_of, queries_of
@@ -96,7 +97,7 @@ structures() -> list[StructureInfo]
 
 
 def signatures(methods):
-    lines = (f"{each.__name__}{inspect.signature(each)}" for each in methods)
+    lines = (f"{each.__name__}{inspect.signature(each, annotation_format=Format.STRING)}" for each in methods)
     return sorted(line.replace("'", "").replace("self, ", "").replace("self", "") for line in lines)
 
 
