@@ -117,6 +117,7 @@ class Pending(msgspec.Struct, eq=False):
         task: Is None for as long as callbacks suffice.
         method: The name under which the metrics count it, or "" if they do not, or have done so.
         began: When it arrived, on the clock of the metrics.
+        on_cancel: Ends work that goes on without a task.
     """
 
     connection: Connection
@@ -127,6 +128,7 @@ class Pending(msgspec.Struct, eq=False):
     task: asyncio.Task[None] | None = None
     method: str = ""
     began: float = 0.0
+    on_cancel: Callable[[], None] | None = None
 
     @property
     def is_command(self) -> bool:
@@ -315,6 +317,8 @@ class Connection(asyncio.Protocol):
     def _cancel(self, pending: Pending) -> None:
         if pending.task is None:
             self._release(pending)
+            if pending.on_cancel is not None:
+                pending.on_cancel()
         elif pending.is_command:  # A task that has not begun would leave a forwarded command on its way.
             self._loop.call_soon(pending.task.cancel)
         else:

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Protocol, cast
 
@@ -15,6 +15,9 @@ from oarlock.library.serving.reads import Reads
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.blocks import async_block
 
+type OnOutcome = Callable[[Result | BaseException | None], None]
+"""Receives what a reader has made of a query, or None if the member has to run it."""
+
 
 class Readers(Protocol):
     """Runs heavy queries in other processes."""
@@ -23,12 +26,18 @@ class Readers(Protocol):
         """Return a query whose runs in the member count towards the cost of its method."""
 
     def is_heavy(self, name: str) -> bool:
-        """Whether `result_of` should get the next call of a method."""
+        """Whether `start` should get the next call of a method."""
 
-    async def result_of(
-        self, name: str, call: bytes, timeout: float, writable: asyncio.Event, with_age: bool
-    ) -> Result | None:
-        """Validate and run a query after `Reads.barrier`. Return None if the member has to do that."""
+    def start(
+        self,
+        name: str,
+        call: bytes,
+        timeout: float,
+        writable: asyncio.Event,
+        with_age: bool,
+        on_outcome: OnOutcome,
+    ) -> Callable[[], None]:
+        """Validate and run a query after its read barrier. Return a function that cancels it."""
 
 
 class Queries:

@@ -196,7 +196,7 @@ class Service(Acceptor):
         if (router := self._router) is not None and not router.is_local:
             return pending.finish_with(partial(self._route_query, router, connection, request, timeout))
         if readers is not None and readers.is_heavy(name):
-            return pending.finish_with(partial(self._read_heavy, readers, name, connection, request, timeout))
+            return self._start_heavy(pending, readers, name, request, timeout)
         read = self._prepare_read(connection, request, timeout)
         # A query must not change the context variables of the runtime, which applies the commands.
         on_ready = partial(copy_context().run, partial(self._after_barrier, pending, read))
@@ -216,25 +216,40 @@ class Service(Acceptor):
         is_current = self._machine.applied_index >= request.after
         return request.max_staleness if request.max_staleness > 0 and is_current else 0.0
 
-    async def _read_heavy(
-        self, readers: Readers, name: str, connection: Connection, request: Query, timeout: float
-    ) -> Result:
+    def _start_heavy(
+        self, pending: Pending, readers: Readers, name: str, request: Query, timeout: float
+    ) -> None:
         """Let a reader run a query. If anything is unusual, start over in the member."""
-        deadline, with_age = self._loop.time() + timeout, request.max_staleness != 0
-        try:
-            await self._reads.barrier(timeout, self._staleness_for(request))
-            is_ready = self._machine.applied_index >= request.after
-        except Busy, Stopped:
-            is_ready = False
-        if is_ready:
-            left = self._time_until(deadline)
-            if result := await readers.result_of(name, request.call, left, connection.writable, with_age):
-                return result
+        connection, deadline = pending.connection, self._loop.time() + timeout
+
+        def on_ready(error: BaseException | None) -> None:
+            if error is not None and not isinstance(error, Busy | Stopped):
+                connection.fail(pending, self._reads.explained(error))
+            elif error is not None or self._machine.applied_index < request.after:
+                on_outcome(None)
+            elif not pending.is_abandoned():
+                left, with_age = self._time_until(deadline), request.max_staleness != 0
+                pending.on_cancel = readers.start(
+                    name, request.call, left, connection.writable, with_age, on_outcome
+                )
+
+        def on_outcome(outcome: Result | BaseException | None) -> None:
+            if outcome is None:
+                start_over = partial(self._read_in_member, connection, request, deadline)
+                self.frontend.waits.context.copy().run(pending.finish_with, start_over)
+            elif isinstance(outcome, Result):
+                connection.respond(pending, outcome)
+            else:
+                connection.fail(pending, outcome)
+
+        if not self._reads.start_barrier(on_ready, timeout, self._staleness_for(request)):
+            on_outcome(None)
+
+    async def _read_in_member(self, connection: Connection, request: Query, deadline: float) -> Result:
+        left = self._time_until(deadline)
         if (router := self._router) is not None:
-            return await self._route_query(router, connection, request, self._time_until(deadline))
-        return await self._read_after_barrier(
-            self._prepare_read(connection, request, self._time_until(deadline))
-        )
+            return await self._route_query(router, connection, request, left)
+        return await self._read_after_barrier(self._prepare_read(connection, request, left))
 
     async def _route_query(
         self, router: Routing, connection: Connection, request: Query, timeout: float
@@ -283,7 +298,7 @@ class Service(Acceptor):
         if readers is None or not readers.is_heavy(name):
             return self._continue_read(pending, read, self._read)
         left = self._time_until(read.deadline)  # It has been interrupted just now.
-        pending.finish_with(partial(self._read_heavy, readers, name, read.connection, read.request, left))
+        self._start_heavy(pending, readers, name, read.request, left)
 
     async def _read_after_barrier(self, read: _Read) -> Result:
         await self._reads.barrier(read.timeout, read.max_staleness)

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import math
 import os
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import cast
@@ -12,10 +13,10 @@ from oarlock.errors import Busy, OarlockError
 from oarlock.host.cores import usable_cores
 from oarlock.host.forker import Forker, obstacle_to_split
 from oarlock.host.memory import available_bytes, resident_bytes
-from oarlock.host.timeouts import wait_for
 from oarlock.library.member.failure_log import BUG_REPORT
 from oarlock.library.remote.messages import Result
 from oarlock.library.serving.connection import RELAYED
+from oarlock.library.serving.queries import OnOutcome
 from oarlock.library.serving.reads import Reads
 from oarlock.library.serving.slow_queries import PENDING_MAX, too_slow
 from oarlock.library.shared.readers.costs import HEAVY_SECONDS, LONG_SECONDS, Costs, Stopwatch
@@ -26,6 +27,7 @@ from oarlock.library.shared.readers.same_code import Additions
 from oarlock.library.shared.readers.variables import ChangingVariables
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.direct_calls import announce_start
+from oarlock.runtime.deadlines import DeadlineTimer
 from oarlock.sqlite.backend import SqliteBackend
 from oarlock.sqlite.working_copy import WorkingCopy
 
@@ -46,26 +48,36 @@ _RETRY_SECONDS = 5.0
 _OBSTACLE_SECONDS = 600.0
 """For how long the member keeps a method that a reader could not run."""
 _POLL_SECONDS = 1.0
-_DIED = Answer()
 
 
 @dataclass(eq=False, slots=True)
 class _Job:
-    """A query that waits for a reader, or runs in one."""
+    """A query that waits for a reader, or runs in one.
+
+    Attributes:
+        on_outcome: None once nobody waits for it.
+        withdraw_at: When the member takes it, unless a reader has.
+    """
 
     name: str
     call: bytes
-    is_long: bool
+    timeout: float
+    deadline: float
     writable: asyncio.Event
-    answer: asyncio.Future[Answer]
+    with_age: bool
+    on_outcome: OnOutcome | None
+    is_long: bool = False
+    has_lost_reader: bool = False
+    withdraw_at: float = 0.0
     reader: ReaderLink | None = None
     began: float = 0.0
     index: int = 0
     age: float | None = None
 
-    def finish(self, answer: Answer) -> None:
-        if not self.answer.done():
-            self.answer.set_result(answer)
+    def finish(self, outcome: Result | BaseException | None) -> None:
+        on_outcome, self.on_outcome = self.on_outcome, None
+        if on_outcome is not None:
+            on_outcome(outcome)
 
 
 class ReaderPool:
@@ -95,6 +107,7 @@ class ReaderPool:
         self._idle: dict[ReaderLink, float] = {}
         """Since when each reader has been idle. The latest one gets the next query, so that others end."""
         self._starting: ReaderLink | None = None
+        self._alarm = DeadlineTimer(self._expire)
         self._retry_at = 0.0
         self._kept_until: dict[str, float] = {}
         self._reported = ""
@@ -145,61 +158,63 @@ class ReaderPool:
             self._report(f"no reader can run the query {name}, because {obstacle}")
         return self._kept_until.get(name) != math.inf
 
-    async def result_of(
-        self, name: str, call: bytes, timeout: float, writable: asyncio.Event, with_age: bool
-    ) -> Result | None:
-        deadline, machine = self._loop.time() + timeout, self._machine
-        for _ in range(2):
-            if len(self._waiting) >= _WAITING_MAX:
-                return None
-            job = _Job(name, call, self._costs.of(name) >= LONG_SECONDS, writable, self._loop.create_future())
-            try:
-                answer = await self._answer_to(job, deadline - self._loop.time())
-            except TimeoutError:
-                raise too_slow(timeout) from None
-            if answer is not _DIED:
-                break
-        else:  # The query may be what kills its readers, so the member must not try it.
-            raise Busy(f"two reader processes have died during the query {name}: see the member's log")
+    def start(
+        self,
+        name: str,
+        call: bytes,
+        timeout: float,
+        writable: asyncio.Event,
+        with_age: bool,
+        on_outcome: OnOutcome,
+    ) -> Callable[[], None]:
+        job = _Job(name, call, timeout, self._loop.time() + timeout, writable, with_age, on_outcome)
+        self._enqueue(job)
+        self._dispatch()
+        return partial(self._withdraw, job)
+
+    def _enqueue(self, job: _Job) -> None:
+        if len(self._waiting) >= _WAITING_MAX:
+            return job.finish(None)
+        cost, now = self._costs.of(job.name), self._loop.time()
+        patience = max(_PATIENCE_SECONDS, _PATIENCE_FACTOR * cost)
+        job.reader, job.is_long = None, cost >= LONG_SECONDS
+        job.withdraw_at = now + min(patience, (job.deadline - now) / 2)
+        self._waiting.append(job)
+        self._alarm.watch(job.withdraw_at)
+
+    def _expire(self, now: float) -> float:
+        """End the waits and the queries that are overdue, and return when to look again."""
+        for job in [each for each in self._waiting if each.withdraw_at <= now]:
+            self._withdraw(job)
+        for job in [each for each in self._running.values() if each.on_outcome and each.deadline <= now]:
+            self._withdraw(job, too_slow(job.timeout))
+        deadlines = (each.deadline for each in self._running.values() if each.on_outcome)
+        return min([math.inf, *deadlines, *(each.withdraw_at for each in self._waiting)])
+
+    def _withdraw(self, job: _Job, error: BaseException | None = None) -> None:
+        """Take a query from the readers. Without an error, the member runs it, if its caller still waits."""
+        if job in self._waiting:
+            self._waiting.remove(job)
+        elif job.on_outcome is not None and job.reader is not None:
+            job.reader.stop_unless_free_in(_OVERDUE_SECONDS)
+        job.finish(error)
+
+    def _outcome_of(self, job: _Job, answer: Answer) -> Result | BaseException | None:
+        machine = self._machine
         if self._reads.runtime.is_faulty:  # A batch may have been committed in part.
             return None
-        if not self._shares_variables(name):  # A command may have changed one since `is_heavy`.
+        if not self._shares_variables(job.name):  # A command may have changed one since `is_heavy`.
             return None
         if answer.failure is not None:
             error = answer.failure.exception()
             vars(error).update({RELAYED: answer.failure, BUG_REPORT: answer.bug})
             machine.report_failed_query(error)
-            try:
-                raise error
-            finally:
-                del error  # Its traceback refers to this frame, which would close a cycle.
+            return error
         if answer.value is None:
             return None
         # A client keeps a result that has an age, so that must include all commands up to its index.
-        is_exact = with_age and job.index == machine.applied_index
+        is_exact = job.with_age and job.index == machine.applied_index
         return Result(answer.value, machine.applied_index, job.age if is_exact else None)
-
-    async def _answer_to(self, job: _Job, timeout: float) -> Answer:
-        self._waiting.append(job)
-        self._dispatch()
-        timer = None
-        if job.reader is None:
-            patience = max(_PATIENCE_SECONDS, _PATIENCE_FACTOR * self._costs.of(job.name))
-            timer = self._loop.call_later(min(patience, timeout / 2), self._withdraw, job)
-        try:
-            return await wait_for(job.answer, timeout)
-        finally:
-            if timer is not None:
-                timer.cancel()
-                self._withdraw(job)
-            if job.reader is not None and self._running.get(job.reader) is job:
-                job.reader.stop_unless_free_in(_OVERDUE_SECONDS)
-
-    def _withdraw(self, job: _Job) -> None:
-        """Leave a query to the member, unless a reader has it."""
-        if job in self._waiting:
-            self._waiting.remove(job)
-            job.finish(Answer())
 
     def _dispatch(self) -> None:
         for job in self._waiting.copy():
@@ -219,8 +234,7 @@ class ReaderPool:
     def _start(self, job: _Job) -> None:
         machine, reads, copy = self._machine, self._reads, self._backend.store.existing
         # Results must not pile up for a client that does not read.
-        is_wanted = job.writable.is_set() and not job.answer.done()
-        if copy is None or not (is_wanted and self._is_readable() and self._has_room(copy, job)):
+        if copy is None or not (job.writable.is_set() and self._is_readable() and self._has_room(copy, job)):
             return self._withdraw(job)
         self._waiting.remove(job)
         job.reader = reader = self._idle.popitem()[0]
@@ -292,7 +306,8 @@ class ReaderPool:
         else:
             job = self._running.pop(reader)
             self._learn(job.name, answer)
-            job.finish(answer)
+            if job.on_outcome is not None:
+                job.finish(self._outcome_of(job, answer))
         if not reader.is_stopped:
             self._idle[reader] = self._loop.time()
         self._dispatch()
@@ -320,5 +335,12 @@ class ReaderPool:
                     "Check whether the host is out of memory",
                     *(reader.pid, job.name),
                 )
-            job.finish(Answer() if reader.is_stopped else _DIED)
+            if reader.is_stopped or job.on_outcome is None:
+                job.finish(None)
+            elif job.has_lost_reader:  # The query may be what kills them, so the member must not try it.
+                why = f"two reader processes have died during the query {job.name}: see the member's log"
+                job.finish(Busy(why))
+            else:
+                job.has_lost_reader = True
+                self._enqueue(job)
         self._dispatch()
