@@ -180,9 +180,9 @@ class TimerTask:
     # ---- The query
 
     async def _read(self) -> bool:
-        """Bring `_deadline` up to date, and return whether there is one."""
+        """Bring an active timer's `_deadline` up to date, and return whether there is one."""
         changed_at = self._machine.changed_at
-        if self._read_at != changed_at and self._is_active():
+        if self._read_at != changed_at:
             before, self._read_at, self._deadline = self._deadline, changed_at, None
             try:
                 self._deadline = self._timer.deadline_in(await self._ask())
@@ -281,7 +281,9 @@ class TimerTask:
             if logged <= self._deadline.seconds or self._now(self._deadline) - logged > BATCH_SECONDS:
                 await self._host.tick()
         # A command may have moved the deadline meanwhile.
-        if not await self._read() or (deadline := self._deadline) is None or not self._is_active():
+        if self._is_active():
+            await self._read()
+        if (deadline := self._deadline) is None or not self._is_active():
             return None
         now = self._host.wall_clock() if deadline.is_time_of_day else self._machine.time
         if now > deadline.seconds:  # Not at the deadline itself, so that the command may compare with `<`.
