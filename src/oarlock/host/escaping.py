@@ -12,13 +12,15 @@ _FOR_JSON = re.compile(rf"[{_DECEPTIVE}\ud800-\udc7f\udd00-\udfff]")
 """These surrogates stand for no byte, so they can only be written as escapes."""
 _FOR_TERMINALS = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{_DECEPTIVE}\udc80-\udc9f]|\r(?!\n)")
 """Tabs and line ends stay. The surrogates stand for undecodable bytes, which some terminals also obey."""
+_FOR_REPR = re.compile(r"[^\\']+")
+"""A piece of text in which `repr` only escapes the unprintable characters."""
 
 
 def one_line(text: str) -> str:
     r"""Return the text with escapes, such as ``\n`` and ``\x1b``, for all unprintable characters."""
     if text.isprintable():
         return text
-    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
+    return _FOR_REPR.sub(lambda found: repr(found[0])[1:-1], text)
 
 
 def for_terminal(data: bytes) -> bytes:
