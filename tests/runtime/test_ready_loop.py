@@ -129,7 +129,7 @@ class Bench:
             on_configuration=on_configuration,
             on_term=lambda: None,
             standby=None,
-            executor=None,
+            database=None,
         )
         self.ready_loop = ReadyLoop(
             self.raft,

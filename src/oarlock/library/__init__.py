@@ -5,9 +5,9 @@
 `member` runs one in this process, `shared` in a process of its own, and `remote` finds one over the network.
 `named` has the structures of a ready member.
 
-`member` connects the parts of a member, which have a package for each job: `versions`, `builds`,
-`consistency`, `past`, `backup`, `serving` and `deployment`. None of these imports a later one, and a remote
-client imports none at all. The modules beside them are what several packages share:
+`member` connects the parts of a member, which have a package for each job: `sequencing`, `versions`,
+`builds`, `consistency`, `past`, `backup`, `serving` and `deployment`. None of these imports a later one, and
+a remote client imports none at all. The modules beside them are what several packages share:
 
 - **Calls.** `methods` looks up commands and queries, `results` encodes a query's result, and `exactly_once`
   has the rules for repeating a command. `durations` reads timeouts, and `connections` explains them.

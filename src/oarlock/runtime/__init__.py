@@ -9,12 +9,11 @@ processes each `Ready` from the Raft core. The other modules, by their job:
   `deadlines` expires requests, and `conditions` waits for a state of the core.
 - **Applying.** `applier` applies committed entries, as far as `standby` allows. `apply_pace` derives limits
   from their cost, and `apply_lag` tells the leader which followers have a backlog.
-- **Commands on a database.** `sequencer` has the leader run calls in a `command_thread` before they are
-  logged, and `command_watch` reports or ends a slow one. `interruptions` names the one that a stop cuts off.
+- **Commands on a database.** `sequencing` is the interface to whatever runs them on the leader.
 - **Snapshots.** `snapshot_writer` writes them, `snapshot_fetcher` downloads them, `snapshot_serving` tracks
   those that peers fetch, and `pacing` throttles that work.
-- **Starts and stops.** `recovery` loads the stored state, and `startup` names the steps that follow. On a
-  database, `drain` and `last_snapshot` prepare a stopping member's next start.
+- **Starts and stops.** `recovery` loads the stored state, and `startup` names the steps that follow.
+  `last_snapshot` prepares a stopping member's next start.
 - **Leadership.** `handovers` gives it up once `leader_jobs` has stopped the application's work. `pauses`
   notices this member's pauses, and `failure_detector` reports paused processes to the core.
 - **Membership.** `addresses` keeps the transport's peers current, and `own_entry` this member's entry in the

@@ -7,26 +7,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
-from oarlock.machine.execution.on_leader.executor import Executor, SenderGuard
-from oarlock.machine.ports import Keeper, Machine
+from oarlock.machine.ports import Machine
 from oarlock.raft import Entry
+from oarlock.runtime.sequencing import Database
 from oarlock.runtime.standby import Standby
-
-
-@dataclass(frozen=True, kw_only=True)
-class Database:
-    """What a leader needs to run the commands of a database.
-
-    Attributes:
-        is_fit: returns whether this member's code may run the cluster's commands.
-        senders: checks the calls of members that have another class.
-        keeper: lets the database outlast a clean stop; None if it is always rebuilt.
-    """
-
-    executor: Executor
-    is_fit: Callable[[], bool]
-    senders: SenderGuard
-    keeper: Keeper | None
 
 
 @dataclass(frozen=True, kw_only=True)

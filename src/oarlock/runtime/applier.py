@@ -37,7 +37,6 @@ from oarlock.errors import (
     with_code,
 )
 from oarlock.host.garbage import note_processed
-from oarlock.machine.execution.on_leader.executor import Executor
 from oarlock.machine.ports import Command, Diverged, Machine, TakesLong
 from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.messages import InstallSnapshot
@@ -48,6 +47,7 @@ from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.proposals import Ours, Proposals
 from oarlock.runtime.reads import Reads
+from oarlock.runtime.sequencing import Database
 from oarlock.runtime.settings import Host
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
@@ -83,7 +83,7 @@ class Applier:
         standby: see `Abilities`.
         on_term: called before the first entries of a term are applied, while the log still has them.
         pace: if given, entries are applied in slices, between which the event loop does its other work.
-        executor: tells the pace what commands have cost their leader, if the state is a database.
+        database: tells the pace what commands have cost their leader: see `Abilities`.
 
     Attributes:
         halted: the error that halted the member, or None.
@@ -101,7 +101,7 @@ class Applier:
     events: ClusterEvents
     on_configuration: Callable[[], None]
     standby: Standby | None
-    executor: Executor | None
+    database: Database | None
     on_term: Callable[[], None]
     pace: ApplyPace | None = None
 
@@ -228,7 +228,7 @@ class Applier:
         """Resume a halted member: restore its state from a snapshot, then apply the later entries."""
         if self.halted is None or self._stopped or self._task or self.raft.snapshots.installing:
             return
-        if self.executor is not None and self._pauses:
+        if self.database is not None and self._pauses:
             return  # A slow command still uses the database. The snapshot is fetched again.
         self._hold_waiting()
         held = self._held
@@ -330,9 +330,7 @@ class Applier:
             self._applied(ready, commands, ours, began, results)
 
     def _note_pace(self, pace: ApplyPace, commands: list[Command], seconds: float) -> None:
-        on_leader = 0.0
-        if self.executor is not None:
-            on_leader, self.executor.logged_seconds = self.executor.logged_seconds, 0.0
+        on_leader = 0.0 if self.database is None else self.database.take_leader_seconds()
         pace.applied(len(commands), seconds, self.raft.log.commit_index - commands[-1].index, on_leader)
 
     def _applied(

@@ -8,7 +8,7 @@ from contextlib import suppress
 from oarlock.errors import StorageError
 from oarlock.machine.ports import InThread, Keeper
 from oarlock.raft.types import StoredSnapshot
-from oarlock.runtime.drain import Drain
+from oarlock.runtime.sequencing import Sequencer
 from oarlock.runtime.snapshot_writer import SnapshotWriter
 
 _log = logging.getLogger("oarlock.runtime")
@@ -100,8 +100,8 @@ class LastSnapshot:
         keeper = self._keeper
         return keeper is not None and stored is not None and keeper.is_covered_by(stored.snapshot.index)
 
-    def warn_of_replay(self, newest: StoredSnapshot | None, drain: Drain) -> None:
-        if not (self._has_rows_of(newest) and drain.has_applied_all):
+    def warn_of_replay(self, newest: StoredSnapshot | None, sequencer: Sequencer) -> None:
+        if not (self._has_rows_of(newest) and sequencer.has_applied_all):
             _log.warning(
                 "this member stops with statements that no snapshot covers, and its next start runs them: "
                 "start it with the same SQLite, because another one may compute other rows"

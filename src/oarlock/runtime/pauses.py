@@ -31,7 +31,7 @@ async def watch_pauses(runtime: Runtime, on_starved: OnStarved = lambda cause, s
         on_starved("threads", seconds)
 
     if runtime.sequencer is not None:
-        runtime.sequencer.on_starved = on_starved_command
+        runtime.sequencer.observe_starvation(on_starved_command)
     with watching_collections():
         while True:
             await _watch_period(runtime, on_starved)

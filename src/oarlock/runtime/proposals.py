@@ -147,6 +147,7 @@ class Proposals(metaclass=Slotted):
         is_left_to_caller: returns whether a request that was lost so often fails, for its session to repeat.
         ended_with_transfer: returns whether the leader of a term is known to have transferred its leadership.
         was_interrupted: returns whether the leader of a term was running a command when it began to stop.
+        is_urgent: selects the commands that a leader may let overtake. They share no message with the others.
         explain: returns why proposals time out, or "".
         wake: called when proposals are queued after a pause.
     """
@@ -165,6 +166,7 @@ class Proposals(metaclass=Slotted):
         is_left_to_caller: Callable[[Any, int], bool] = lambda request, losses: False,
         ended_with_transfer: Callable[[Term], bool] = lambda term: False,
         was_interrupted: Callable[[Term, bytes], bool] = lambda term, command: False,
+        is_urgent: Callable[[bytes], bool] | None = None,
         explain: Callable[[], str] = lambda: "",
         wake: Callable[[], None] = lambda: None,
     ) -> None:
@@ -179,8 +181,7 @@ class Proposals(metaclass=Slotted):
         self._bytes_max = bytes_max
         self._batch_bytes_max = batch_bytes_max
         self._number = 0
-        self.is_urgent: Callable[[bytes], bool] | None = None
-        """Selects the commands that a leader may let overtake. They share no message with the others."""
+        self._is_urgent = is_urgent
         self._on_finished: OnFinished | None = None
         self._clock: Callable[[], float] | None = None
         self.count = 0
@@ -244,7 +245,7 @@ class Proposals(metaclass=Slotted):
         self.size += size
         deadline = now + timeout
         tag = _TAG.pack(self._origin, self._number)
-        is_urgent = self.is_urgent is not None and self.is_urgent(data)
+        is_urgent = self._is_urgent is not None and self._is_urgent(data)
         began = 0.0 if self._clock is None else self._clock()
         self._open = self._waiting[tag] = _ProposalBundle(
             [tag + data], [on_done], [request], timeout, deadline, only_in, is_urgent, began
@@ -261,7 +262,7 @@ class Proposals(metaclass=Slotted):
         bundle = self._open
         if bundle is None or timeout != bundle.timeout or only_in != bundle.only_in:
             return False
-        if self.is_urgent is not None and self.is_urgent(data) != bundle.is_urgent:
+        if self._is_urgent is not None and self._is_urgent(data) != bundle.is_urgent:
             return False
         # The last awaited proposal has to go through `add`: only then does the caller wake the ready loop.
         if self.count + 1 == self.awaited:

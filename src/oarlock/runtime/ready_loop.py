@@ -30,7 +30,6 @@ from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.conditions import ConditionWaiters
-from oarlock.runtime.drain import Drain
 from oarlock.runtime.gathering import Gathering
 from oarlock.runtime.leader_changes import LeaderChangeLogger
 from oarlock.runtime.metrics import RuntimeMetrics
@@ -38,7 +37,7 @@ from oarlock.runtime.owner import Services
 from oarlock.runtime.ports import LogStorage
 from oarlock.runtime.proposals import Proposals
 from oarlock.runtime.reads import Reads
-from oarlock.runtime.sequencer import Sequencer
+from oarlock.runtime.sequencing import Sequencer
 from oarlock.runtime.settings import Host
 
 _log = logging.getLogger("oarlock.runtime")
@@ -68,7 +67,6 @@ class ReadyLoop:
         on_fork: called with the leader's ID and the error if the leader lacks committed entries. Without an
             `on_fork` callback, this member stops when it finds that the leader lacks committed entries.
         sequencer: runs commands before they are logged, if the state is a database.
-        drain: holds those commands back while a member stops.
     """
 
     raft: Raft
@@ -87,7 +85,6 @@ class ReadyLoop:
     on_failure: Callable[[BaseException], None]
     on_fork: Callable[[int, LogForked], None] | None = None
     sequencer: Sequencer | None = None
-    drain: Drain | None = None
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
@@ -196,7 +193,7 @@ class ReadyLoop:
     def _propose(self, now: float, *, sends: bool) -> None:
         if sends:
             self.proposals.send(self.raft, now)
-        if self.sequencer is not None and not (self.drain and self.drain.holds_calls(now)):
+        if self.sequencer is not None:
             self.sequencer.advance(now)
         if sends:
             self._gathering.sent(now)

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import Busy, OarlockError, OutOfSpace, RequestError, Stopped, UsageError
-from oarlock.machine.execution.on_leader.executor import may_overtake
 from oarlock.machine.ports import Machine
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
@@ -21,10 +20,8 @@ from oarlock.runtime.apply_pace import ApplyPace
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
 from oarlock.runtime.conditions import ConditionWaiters
-from oarlock.runtime.drain import Drain
 from oarlock.runtime.failure_detector import FailureDetector
 from oarlock.runtime.handovers import Departure, Handovers
-from oarlock.runtime.interruptions import Interruptions
 from oarlock.runtime.last_snapshot import LastSnapshot
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.leader_jobs import LeaderJobs, follow_priorities
@@ -38,7 +35,7 @@ from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.recovery import InitialState, prepare, recover
 from oarlock.runtime.reporter import Reporter
-from oarlock.runtime.sequencer import Sequencer
+from oarlock.runtime.sequencing import Sequencer
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
@@ -89,7 +86,7 @@ class Runtime(metaclass=Slotted):
         jobs: the work that the application does as the leader, which stops before a planned handover.
         own_entry: keeps this member's entry in the configuration up to date. It is set by `start`.
         departure: what is known about this member's coming stop.
-        interruptions: the commands that were running when leaders began to stop.
+        sequencer: runs the commands while this member leads, if the state is a database. `start` sets it.
         has_requests: whether this member was given a client's command since its start.
     """
 
@@ -128,7 +125,8 @@ class Runtime(metaclass=Slotted):
         self._paused, self._paused_until = "", 0.0
         self._loop = loop = asyncio.get_running_loop()
         self._machine, self._abilities = machine, abilities
-        keeper = None if abilities.database is None else abilities.database.keeper
+        database = abilities.database
+        keeper = None if database is None else database.keeper
         self._last_snapshot = LastSnapshot(
             keeper, lambda: (self.cluster_id, self.node_id), self._differs_from_all
         )
@@ -156,7 +154,6 @@ class Runtime(metaclass=Slotted):
         # These are created by `start`, around the recovered state:
         self._ready_loop: ReadyLoop | None = None
         self.sequencer: Sequencer | None = None
-        self._drain: Drain | None = None
         self._changes: ChangeRequests
         self._handovers: Handovers
         self._addresses: PeerAddresses
@@ -166,7 +163,6 @@ class Runtime(metaclass=Slotted):
         self._failure_detector: FailureDetector | None = None
         self._closed = False
         self.out_of_band = OutOfBandChannel(transport, group, config.id)
-        self.interruptions = Interruptions(self.out_of_band)
         self._conditions = ConditionWaiters()
         self.jobs = LeaderJobs(self._conditions, on_first=self._follow_priorities)
         self.observations = RuntimeMetrics()
@@ -184,7 +180,8 @@ class Runtime(metaclass=Slotted):
             keeps_order=abilities.standby is not None,
             is_left_to_caller=services.is_left_to_caller,
             ended_with_transfer=lambda term: self.raft.ended_with_transfer(term),
-            was_interrupted=self.interruptions.includes,
+            was_interrupted=self._was_interrupted,
+            is_urgent=None if database is None else database.may_overtake,
             explain=lambda: owner.explain_timeout() or services.explain_wait(),
             wake=self._wake,
         )
@@ -348,12 +345,12 @@ class Runtime(metaclass=Slotted):
             on_term=self._on_commit,
             pace=None if standby is None else self.pace,
             standby=standby,
-            executor=None if database is None else database.executor,
+            database=database,
         )
         if database is not None:
-            self.sequencer = Sequencer(raft, host, applier, database, self.limits.command_timeout, self.leave)
-            self._drain = Drain(raft, host, self.out_of_band)
-            self._proposals.is_urgent = may_overtake
+            self.sequencer = database.make_sequencer(
+                raft, host, applier, self.out_of_band, self.limits.command_timeout, self.leave
+            )
         self._ready_loop = ReadyLoop(
             raft,
             host,
@@ -370,7 +367,6 @@ class Runtime(metaclass=Slotted):
             on_configuration=self._on_configuration,
             on_failure=self._on_failure,
             sequencer=self.sequencer,
-            drain=self._drain,
             on_fork=None if self._vetting is None else self._vetting.forked,
         )
         return self._ready_loop
@@ -383,9 +379,9 @@ class Runtime(metaclass=Slotted):
         self._conditions.close()
         if self._ready_loop is not None:
             is_active = self.sequencer is not None and self.sequencer.is_active
-            drain = self._drain if self._snapshot_at_close and is_active else None
+            draining = self.sequencer if self._snapshot_at_close and is_active else None
             try:
-                await self._stop_participating(drain)
+                await self._stop_participating(draining)
             finally:  # The caller may lose its patience.
                 self._ready_loop.stop()
             await self._ready_loop.close()
@@ -397,18 +393,18 @@ class Runtime(metaclass=Slotted):
             await self._fetching.close()
             await self._write_last_snapshot()
             await self._snapshots.close()
-            if drain is not None and not (self.failed.done() or self.removed.done()):
-                self._last_snapshot.warn_of_replay(self._snapshots.newest, drain)
+            if draining is not None and not (self.failed.done() or self.removed.done()):
+                self._last_snapshot.warn_of_replay(self._snapshots.newest, draining)
             await self._keep_state()
             self._last_snapshot.close()
         self._proposals.close()
         self._reads.close()
         await self._storage.close()
 
-    async def _stop_participating(self, drain: Drain | None) -> None:
+    async def _stop_participating(self, draining: Sequencer | None) -> None:
         try:
-            if drain is not None:
-                await drain.learn_commits(self._is_sound)
+            if draining is not None:
+                await draining.learn_commits(self._is_sound)
         finally:
             self._transport.unregister(self._group)
             self.out_of_band.close()
@@ -419,8 +415,12 @@ class Runtime(metaclass=Slotted):
             self._progress_observers.remove(self._on_progress)
         if self._failure_detector is not None:
             self._failure_detector.stop()
-        if drain is not None:
-            await drain.apply_commits(self._is_sound)
+        if draining is not None:
+            await draining.apply_commits(self._is_sound)
+
+    @property
+    def _drain(self) -> Any:
+        return getattr(self.sequencer, "_drain", None)
 
     def _is_sound(self) -> bool:
         is_trusted = self.halted is None and not self.raft.unverified
@@ -496,7 +496,7 @@ class Runtime(metaclass=Slotted):
         count, window = self._proposals.count, self.pace.window
         raft = (self._ready_loop or self).raft
         lag = raft.log.commit_index - raft.applied_index  # It includes the commands of other members.
-        if lag and self.sequencer is not None and self.sequencer.executor.is_in_command:
+        if lag and self.sequencer is not None and self.sequencer.is_in_command:
             lag = 0  # Only renewals wait to be applied. The sequencer has to see the commands that wait.
         if not count or (count < window and lag < 2 * window):
             return True
@@ -733,8 +733,11 @@ class Runtime(metaclass=Slotted):
 
     def announce_stop(self) -> None:
         """Count this member's coming stop against the command that it is running, if any."""
-        if self.sequencer is not None and (running := self.sequencer.running_command) is not None:
-            self.interruptions.announce(self.raft, *running)
+        if self.sequencer is not None:
+            self.sequencer.announce_stop()
+
+    def _was_interrupted(self, term: Term, command: bytes) -> bool:
+        return self.sequencer is not None and self.sequencer.was_interrupted(term, command)
 
     def _follow_priorities(self) -> None:
         self._following_priorities = self.spawn(follow_priorities(self.raft, self.transfer_leadership))

@@ -18,19 +18,23 @@ from itertools import chain, islice, takewhile
 from oarlock.errors import Busy, OarlockError
 from oarlock.machine.execution.on_leader.executor import (
     Batch,
+    Executor,
     RunningCommand,
     Sender,
+    SenderGuard,
     keepalives_for,
     may_overtake,
 )
 from oarlock.machine.ports import BATCH_SECONDS
-from oarlock.raft import NodeId, Raft
+from oarlock.raft import NodeId, Raft, Term
 from oarlock.raft.leader_state import LeaderState
-from oarlock.runtime.abilities import Database
 from oarlock.runtime.applier import REST_SECONDS, Applier
 from oarlock.runtime.apply_pace import SLICE_SECONDS
 from oarlock.runtime.command_thread import CommandThread
 from oarlock.runtime.command_watch import UNHEALTHY_SECONDS, WARNING_SECONDS, CommandWatch
+from oarlock.runtime.drain import Drain
+from oarlock.runtime.interruptions import Interruptions
+from oarlock.runtime.out_of_band import OutOfBandChannel
 from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.runtime.settings import Host
 
@@ -54,7 +58,10 @@ _NO_TAG = bytes(TAG_BYTES)
 class Sequencer:
     """Decides when the calls that one member receives as the leader are run and logged.
 
+    It implements `oarlock.runtime.sequencing.Sequencer`.
+
     Args:
+        is_fit, senders: See `SequencedDatabase`.
         command_timeout: See `RuntimeLimits`.
         leave: Stops the member, after it has handed its leadership over.
 
@@ -62,7 +69,6 @@ class Sequencer:
         peers_execute: Whether another member has reported that the cluster logs statements. A halted member
             cannot tell from its own state.
         waited_seconds: How long the event loop has waited for commands.
-        on_starved: Called with the seconds of consecutive batches that other threads have kept from the GIL.
     """
 
     def __init__(
@@ -70,16 +76,21 @@ class Sequencer:
         raft: Raft,
         host: Host,
         applier: Applier,
-        database: Database,
+        channel: OutOfBandChannel,
+        executor: Executor,
+        is_fit: Callable[[], bool],
+        senders: SenderGuard,
         command_timeout: float,
         leave: Callable[[OarlockError], None],
     ) -> None:
         self._command_timeout, self._leave = command_timeout, leave
-        self._raft, self._host, self._applier, self.executor = raft, host, applier, database.executor
-        self._is_fit, self._sender_guard = database.is_fit, database.senders
+        self._raft, self._host, self._applier, self.executor = raft, host, applier, executor
+        self._is_fit, self._sender_guard = is_fit, senders
+        self.interruptions = Interruptions(channel)
+        self._drain = Drain(raft, host, channel)
         self.peers_execute = self._is_closing = False
         self.waited_seconds = self._starved_seconds = 0.0
-        self.on_starved: Callable[[float], None] = lambda seconds: None
+        self._starvation_observers: list[Callable[[float], None]] = []
         self._leading: LeaderState | None = None
         self._held: deque[tuple[bytes, NodeId]] = deque()
         """The commands with their tags, each with the member that has sent it."""
@@ -112,6 +123,10 @@ class Sequencer:
     def is_behind(self) -> bool:
         """Whether this leader has yet to apply its latest batch, or the entries of earlier terms."""
         return self._raft.applied_index < self._batch_end
+
+    @property
+    def is_in_command(self) -> bool:
+        return self.executor.is_in_command
 
     @property
     def is_migrating(self) -> bool:
@@ -201,6 +216,8 @@ class Sequencer:
 
     def advance(self, now: float) -> None:
         """Run and log what can be. The ready loop calls this before it asks the core for its work."""
+        if self._drain.holds_calls(now):
+            return
         self._follow_leadership()
         if not self._held:
             return
@@ -330,10 +347,14 @@ class Sequencer:
         await asyncio.sleep(REST_SECONDS if is_ordinary else _TURN_SECONDS)
         return self._wait(SLICE_SECONDS if is_ordinary else _TURN_SECONDS)
 
+    def observe_starvation(self, observer: Callable[[float], None]) -> None:
+        self._starvation_observers.append(observer)
+
     def _note_starvation(self, seconds: float) -> None:
         self._starved_seconds = self._starved_seconds + seconds if seconds else 0.0
         if self._starved_seconds >= WARNING_SECONDS:
-            self.on_starved(self._starved_seconds)
+            for observer in self._starvation_observers:
+                observer(self._starved_seconds)
             self._starved_seconds = 0.0
 
     def _append(self, leading: LeaderState, now: float) -> None:
@@ -358,6 +379,25 @@ class Sequencer:
         self._raft.append_held(entries, now)
         for sender in dict.fromkeys(sender for _, sender in calls):
             leading.awaited_by(sender, self._raft.log.last_index)
+
+    # ---- Stopping
+
+    def announce_stop(self) -> None:
+        if (running := self.running_command) is not None:
+            self.interruptions.announce(self._raft, *running)
+
+    def was_interrupted(self, term: Term, command: bytes) -> bool:
+        return self.interruptions.includes(term, command)
+
+    async def learn_commits(self, is_sound: Callable[[], bool]) -> None:
+        await self._drain.learn_commits(is_sound)
+
+    async def apply_commits(self, is_sound: Callable[[], bool]) -> None:
+        await self._drain.apply_commits(is_sound)
+
+    @property
+    def has_applied_all(self) -> bool:
+        return self._drain.has_applied_all
 
     async def close(self) -> None:
         """End the running command, and wait for that, unless it cannot be interrupted."""

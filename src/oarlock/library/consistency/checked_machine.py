@@ -27,6 +27,7 @@ from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
 from oarlock.library.consistency.same_code import SameCode
 from oarlock.library.large_captures import LargeCapture, LargeCaptures
+from oarlock.library.sequencing.database import SequencedDatabase
 from oarlock.library.versions.code_identity import Code, survey_code
 from oarlock.library.versions.sender_checks import SenderChecks
 from oarlock.machine import Capture, CaptureFailed, Command, Machine
@@ -41,7 +42,7 @@ from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
-from oarlock.runtime.abilities import Abilities, Database
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.pacing import with_rests
 from oarlock.slots import Slotted
 from oarlock.storage.archive import Archive
@@ -153,7 +154,7 @@ class CheckedMachine(metaclass=Slotted):
         """Return what the runtime needs besides this machine, once the data directory is open."""
         adapter, database = self.adapter, None
         if adapter.executor is not None:
-            database = Database(
+            database = SequencedDatabase(
                 executor=adapter.executor,
                 is_fit=self.tracker.is_fit_to_lead,
                 senders=self.senders,

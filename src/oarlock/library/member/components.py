@@ -22,6 +22,7 @@ from oarlock.library.member.time_of_day import TimeOfDay
 from oarlock.library.member.timer_host import MemberTimers
 from oarlock.library.member.timers import TimerHost, Timers
 from oarlock.library.security import ServeSettings
+from oarlock.library.sequencing.database import sequencer_of
 from oarlock.library.serving.frontend import Frontend
 from oarlock.library.serving.listener import RemoteService
 from oarlock.library.versions.features import Features, Restored
@@ -259,7 +260,8 @@ class Components(Services):
         return self._status(self.frontend.runtime) if self._has_parts else None
 
     def _status(self, runtime: Runtime) -> MachineStatus:
-        name, seconds = ("", 0.0) if runtime.sequencer is None else runtime.sequencer.long_command()
+        sequencer = sequencer_of(runtime)
+        name, seconds = ("", 0.0) if sequencer is None else sequencer.long_command()
         status = self.safeguards.status()
         return replace(
             status,

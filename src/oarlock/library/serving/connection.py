@@ -40,6 +40,7 @@ from oarlock.library.remote.messages import (
     Submit,
     frame,
 )
+from oarlock.library.sequencing.database import sequencer_of
 from oarlock.library.serving.frontend import Frontend
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.tracebacks import drop_tracebacks
@@ -245,7 +246,8 @@ class Connection(asyncio.Protocol):
         if self.writable.is_set():
             failure = Failure.of(Stopped("the replica is stopping", outcome_unknown=True))
             loss = replace(failure, attributes=failure.attributes | {"_losses": 1})
-            interruption, answers = self._reads.runtime.interruptions.own, deque[bytes]()
+            sequencer, answers = sequencer_of(self._reads.runtime), deque[bytes]()
+            interruption = None if sequencer is None else sequencer.interruptions.own
             for pending in self._pending.values():
                 if pending.command is None or (pending.task is not None and pending.task.done()):
                     continue

@@ -19,6 +19,7 @@ import msgspec
 
 from oarlock.errors import IncompatibleCode, RequestError, RequestTimeout, WrongVersion
 from oarlock.host.advice import wording
+from oarlock.library.sequencing.database import sequencer_of
 from oarlock.library.versions.peer_table import REPEAT_SECONDS, TICK_SECONDS, PeerTable
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.versions import encode_switch
@@ -158,7 +159,7 @@ class Rollout:
         """Return why commands wait, or ""."""
         if self.is_migrating:
             return MIGRATING
-        sequencer = self._runtime.sequencer
+        sequencer = sequencer_of(self._runtime)
         name = "" if sequencer is None else sequencer.long_command()[0]
         return name and f"the command {name} has been running for a long time, and calls wait for it"
 
@@ -198,7 +199,7 @@ class Rollout:
     def _note_executors(self) -> None:
         """Mark the members that cannot run commands as unfit to lead, whatever their priorities."""
         runtime, executors = self._runtime, self._executors()
-        if (sequencer := runtime.sequencer) is not None:
+        if (sequencer := sequencer_of(runtime)) is not None:
             sequencer.peers_execute |= bool(executors)
             if sequencer.is_active:
                 runtime.raft.unfit_to_lead = [each for each in runtime.others if each not in executors]
@@ -207,7 +208,7 @@ class Rollout:
         return [each for each, said in self._reports.current.items() if said.can_execute]
 
     async def _lead(self) -> None:
-        runtime, sequencer = self._runtime, self._runtime.sequencer
+        runtime, sequencer = self._runtime, sequencer_of(self._runtime)
         if sequencer is not None and sequencer.is_active and not sequencer.can_execute:
             is_catching_up = runtime.halted is None and not runtime.raft.unverified and sequencer.is_behind
             if not is_catching_up and (target := best_target(runtime.raft, runtime.raft.unfit_to_lead)):
@@ -273,7 +274,7 @@ class Rollout:
     def _own(self) -> VersionReport:
         index, halted = self._runtime.raft.configuration_index, self._runtime.halted is not None
         report = VersionReport(self._machine.code_version, index, self._automatic, halted, LEVEL)
-        if (sequencer := self._runtime.sequencer) is None:
+        if (sequencer := sequencer_of(self._runtime)) is None:
             return report
         failure = sequencer.executor.failed_upgrade[:_FAILURE_LENGTH_MAX]
         is_migrating = sequencer.is_migrating and self._machine.version < self._machine.code_version

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from oarlock.errors import CommandFailed, OarlockError
+from oarlock.library.sequencing.database import SequencedDatabase
 from oarlock.library.versions.logged_calls import call_in, plain_result
 from oarlock.machine import Capture, CaptureFailed, Command, StateMachine
 from oarlock.machine.adapter import MachineAdapter
@@ -27,7 +28,7 @@ from oarlock.machine.encoding.round_trip import changed_type
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.ports import Diverged
 from oarlock.machine.values.calls import run_query, spec_of
-from oarlock.runtime.abilities import Abilities, Database
+from oarlock.runtime.abilities import Abilities
 from oarlock.sim.checks.machines import WithAbilities
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
 from oarlock.sim.machine_tests.databases import (
@@ -129,7 +130,9 @@ class ReplicaUnderTest(WithAbilities):
         plain = Abilities.of_plain(self)
         if self.executor is None:
             return plain
-        database = Database(executor=self.executor, is_fit=lambda: True, senders=AnySender(), keeper=None)
+        database = SequencedDatabase(
+            executor=self.executor, is_fit=lambda: True, senders=AnySender(), keeper=None
+        )
         return replace(plain, database=database)
 
     @property

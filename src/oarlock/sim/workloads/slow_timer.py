@@ -15,8 +15,8 @@ from typing import Any, cast
 from unittest.mock import patch
 
 from oarlock.library.member.components import TimerOptions
+from oarlock.library.sequencing import database
 from oarlock.machine import StateMachine, command, query
-from oarlock.runtime import runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
@@ -80,7 +80,7 @@ class SlowTimerWorkload(BuildMembers):
         """Let the leader's commands take virtual time."""
         self.world = world
         with (
-            patch.object(runtime, "Sequencer", self._make_sequencer),
+            patch.object(database, "Sequencer", self._make_sequencer),
             patch.object(tempfile, "tempdir", str(directory)),
         ):
             yield

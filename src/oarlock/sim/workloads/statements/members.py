@@ -17,6 +17,7 @@ import msgspec
 
 from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
 from oarlock.library.builds.identity import default_build
+from oarlock.library.sequencing import database
 from oarlock.library.versions import features
 from oarlock.machine import Command, Machine, StateMachine
 from oarlock.machine.adapter import MachineAdapter
@@ -31,7 +32,7 @@ from oarlock.machine.execution.on_leader.executor import Batch
 from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import NewerVersion
-from oarlock.runtime import runtime, sequencer
+from oarlock.runtime import sequencer
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.world import World
@@ -136,7 +137,7 @@ class LedgerMembers(BuildMembers):
             (volatile, "time", SimpleNamespace(time=lambda: world.now)),
             (recording, "FRAGMENT_BYTES", _FRAGMENT_BYTES),
             (sequencer, "_FRAGMENTS_BYTES_MAX", random.choice((1, 1, 3)) * _FRAGMENT_BYTES),
-            (runtime, "Sequencer", self._make_sequencer),
+            (database, "Sequencer", self._make_sequencer),
             (tempfile, "tempdir", str(directory)),
         ]
         self._releases = ["first", *random.sample([*LEDGERS][1:], random.choice((1, 2, 5)))]
