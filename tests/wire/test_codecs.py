@@ -1,5 +1,6 @@
 """Messages and log batches as bytes. Invalid bytes raise nothing but `WireError`."""
 
+from annotationlib import Format, get_annotations
 from typing import Any, get_args
 
 import msgspec
@@ -131,8 +132,8 @@ def message_strategy(kind: type[Any]) -> st.SearchStrategy[Message]:
 
 def annotation(kind: type[Any], name: str) -> str:
     for base in kind.__mro__:
-        if name in getattr(base, "__annotations__", {}):
-            return str(base.__annotations__[name])
+        if name in (written := get_annotations(base, format=Format.STRING)):
+            return written[name]
     raise AssertionError(name)
 
 
