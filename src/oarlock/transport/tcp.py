@@ -109,7 +109,7 @@ class TcpTransport(BaseTransport[Address]):
         self._closing: dict[asyncio.Task[None], None] = {}
         """Tasks that close links that are no longer needed."""
         self._fetches: dict[asyncio.StreamWriter, None] = {}
-        self._answer_joins: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
+        self._answer_joins: Callable[[Join], JoinResponse | HelloRejected] | None = None
         self.handshaker = Handshaker(
             cluster_id, node_id, self.was_removed, self.has_member_at, self._process_of
         )
@@ -364,7 +364,7 @@ class TcpTransport(BaseTransport[Address]):
             link.inbound_lost()
 
     def answer_join(self, join: Join) -> JoinResponse | HelloRejected:
-        return self._answer_joins(join)
+        return STARTING if self._answer_joins is None else self._answer_joins(join)
 
     def deliver(self, group: int, messages: list[Message]) -> None:
         """Deliver validated messages from one peer."""

@@ -130,8 +130,8 @@ class Deadlines:
         """The hidden entries. Some are obsolete, because their keys have been set again."""
         self._table: dict[Any, Any] | None = None
         """The dictionary that is known to contain all the keys. Without one, no key is hidden."""
-        self._viewer: Callable[[], Any] = lambda: None
-        """Returns the collection that was given the view."""
+        self._viewer: weakref.ref[Any] | None = None
+        """The collection that was given the view."""
 
     def __len__(self) -> int:
         return len(self._timeline)
@@ -306,7 +306,7 @@ class Deadlines:
 
     def _current_viewer(self) -> Any:
         """Return the collection that has the view, or None if its contents have been replaced since."""
-        viewer = self._viewer()
+        viewer = None if self._viewer is None else self._viewer()
         view = None if viewer is None else getattr(viewer, viewer.__oarlock_table__)
         return viewer if type(view) is Unexpired and view.deadlines is self else None
 
