@@ -54,10 +54,13 @@ class Threads:
         """For each thread, a descriptor of the file that shows its system call."""
         self._earlier = self._list()
 
-    def activity(self) -> Activity:
+    def activity(self, follower: int = 0) -> Activity:
         """Look at each thread, and make sure that none has run meanwhile, and so could have woken another.
 
         A thread that waits for the GIL looks idle. But each read releases the GIL, which wakes such a thread.
+
+        Args:
+            follower: a thread that waits for its sockets and for virtual time, and so is idle when it waits.
         """
         try:
             before = self._cpu_times()
@@ -67,7 +70,7 @@ class Threads:
             found = Activity.IDLE
             for thread, file in self._calls.items():
                 if not (call := os.pread(file, 8, 0)).startswith(_FUTEX):
-                    found = max(found, self._activity_in(call, thread))
+                    found = max(found, self._activity_in(call, thread, follower))
                     if found is Activity.WORKING:
                         return found
             return found if self._cpu_times() == before else Activity.WORKING
@@ -79,10 +82,10 @@ class Threads:
         for file in (self._tasks, *self._calls.values()):
             os.close(file)
 
-    def _activity_in(self, call: bytes, thread: int) -> Activity:
+    def _activity_in(self, call: bytes, thread: int, follower: int) -> Activity:
         if call.startswith(b"running"):
             return Activity.WORKING
-        if thread in self._earlier:
+        if thread in self._earlier or thread == follower:
             return Activity.IDLE
         state = Path(_TASKS, str(thread), "stat").read_bytes().rpartition(b")")[2].split()[0]
         return Activity.WAITING if state == b"S" else Activity.WORKING  # The others include disk I/O.

@@ -16,16 +16,24 @@ Another process cannot follow such a clock, so `keep_real_time` ends all this fo
 """
 
 import asyncio
+import math
 import selectors
+import threading
 import time
+from collections.abc import Callable
 from typing import Any
 
 from tests.harness.activity import Activity, Loopback, Threads
+from tests.harness.follower import Follower
+from tests.polling import PATIENCE
 
 _ITERATION_SECONDS_MAX = 0.005
 """A longer iteration of the loop, such as one with an import, counts for no more. So members never pause."""
 _LOOK_SECONDS_MIN, _LOOK_SECONDS_MAX = 0.001, 0.02
 """The real time between two looks at the threads. Most wake the loop when they are done, but not all."""
+LEAD_SECONDS_MAX = PATIENCE / 2
+"""How far the clock jumps ahead of the real one. A test may be waiting for what it cannot see, such as the
+time of day, or the timeout of a lock. That wait then neither times out, nor costs much CPU time."""
 RESTLESS_SECONDS = 5.0
 """After so much CPU time without an idle moment, a thread is taken to work until a timer stops it."""
 
@@ -36,6 +44,9 @@ class _SkippingSelector(selectors.DefaultSelector):
         self.now = time.monotonic()
         self.lead: float | None = None
         """By how much this clock is ahead of the real one, once it keeps real time."""
+        self.follower: Follower | None = None
+        self.changing = threading.RLock()
+        """Guards the change of `follower`, which any thread can cause."""
         self._threads, self._loopback = Threads(), Loopback()
         self._cpu_time = time.thread_time()
         self._restless_seconds = 0.0
@@ -43,37 +54,59 @@ class _SkippingSelector(selectors.DefaultSelector):
     def select(self, timeout: float | None = None) -> Any:
         if self.lead is not None:
             return super().select(timeout)
-        worked = min(time.thread_time() - self._cpu_time, _ITERATION_SECONDS_MAX)
-        self.now += worked
-        events = super().select(0)
-        if not events and (timeout is None or timeout > worked):
-            events = super().select() if timeout is None else self._wait_until(self.now - worked + timeout)
+        due = math.inf if timeout is None else self.now + timeout
+        self.now += min(time.thread_time() - self._cpu_time, _ITERATION_SECONDS_MAX)
+        if self.follower is not None:
+            self.follower.wake_if_due(self.now)
+        events = super().select(0) or self._wait_until(due)
         self._cpu_time = time.thread_time()
         return events
 
     def _wait_until(self, due: float) -> Any:
         look = _LOOK_SECONDS_MIN
         while self.now < due and self.lead is None:
-            # Work moves from a thread through the kernel to the loop, so it cannot slip past in this order.
-            activity = self._threads.activity()
-            if activity is not Activity.WORKING:
-                activity = max(activity, self._loopback.activity(self.get_map().values()))
-            if activity is Activity.WORKING:
-                events = self._stand_still(look)
+            activity, follower = self._activity(), self.follower
+            first = due if follower is None else min(due, follower.due)
+            if activity is Activity.WORKING or first == math.inf or first <= self.now:
+                if follower is not None:
+                    follower.wake_if_due(self.now)
+                events = self._stand_still(super().select, look)
             else:
-                events = self._pass_time(due, 0.0 if activity is Activity.IDLE else look)
+                may_jump = activity is Activity.IDLE and first <= time.monotonic() + LEAD_SECONDS_MAX
+                events = self._pass_time(first, 0.0 if may_jump else look)
+                if follower is not None and follower.wake_if_due(self.now):
+                    look = _LOOK_SECONDS_MIN / 2
             if events:
                 return events
             look = min(2 * look, _LOOK_SECONDS_MAX)
         return []
 
-    def _stand_still(self, seconds: float) -> Any:
+    def _activity(self) -> Activity:
+        follower, keys = self.follower, [*self.get_map().values()]
+        # Work moves from a thread through the kernel to this loop, so it cannot slip past in this order.
+        threads = self._threads.activity(0 if follower is None else follower.thread)
+        if threads is Activity.WORKING:
+            return threads
+        return max(threads, self._loopback.activity(keys if follower is None else keys + follower.keys))
+
+    def block(self, wait: Callable[[float], bool], seconds: float) -> bool:
+        if self.lead is not None:
+            return wait(seconds)
+        if self._stand_still(wait, seconds):
+            return True
+        if self._threads.activity() is Activity.WORKING:
+            return False
+        if not (is_done := wait(0)):  # The thread may have finished after the wait.
+            self.now += seconds
+        return is_done
+
+    def _stand_still[R](self, wait: Callable[[float], R], seconds: float) -> R:
         began = time.process_time()
-        events = super().select(seconds)
+        result = wait(seconds)
         self._restless_seconds += time.process_time() - began
         if self._restless_seconds > RESTLESS_SECONDS:
             self.keep_real_time()
-        return events
+        return result
 
     def _pass_time(self, due: float, real_seconds: float) -> Any:
         """Let time pass at its real speed, or without `real_seconds` at once, unless an event comes first."""
@@ -88,8 +121,16 @@ class _SkippingSelector(selectors.DefaultSelector):
     def keep_real_time(self) -> None:
         if self.lead is None:
             self.lead = self.now - time.monotonic()
+            self._release_follower()
+
+    def _release_follower(self) -> None:
+        with self.changing:
+            follower, self.follower = self.follower, None
+        if follower is not None:
+            follower.release()
 
     def close(self) -> None:
+        self._release_follower()
         self._threads.close()
         self._loopback.close()
         super().close()
@@ -114,3 +155,14 @@ class SkippingLoop(asyncio.SelectorEventLoop):
         """Let the clock go on from here at the speed of the real one. Any thread may call this."""
         if self.is_virtual and not self.is_closed():
             self._skipping.keep_real_time()
+            self._write_to_self()
+
+    def block(self, wait: Callable[[float], bool], seconds: float) -> bool:
+        """Call a function that waits for a thread. A timeout counts as time unless a thread works."""
+        return self._skipping.block(wait, seconds)
+
+    def take_along(self, other: asyncio.AbstractEventLoop) -> None:
+        """Fire the timers of a loop in another thread, which has to read this clock, on virtual time."""
+        with self._skipping.changing:
+            if self.is_virtual and not self.is_closed() and self._skipping.follower is None:
+                self._skipping.follower = Follower(other)

@@ -13,13 +13,16 @@ import os
 import subprocess
 from collections.abc import Callable, Generator
 from contextlib import ExitStack
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 
 import pytest
 
 from oarlock.host import clock, pauses
 from oarlock.host.concurrency import background
+from oarlock.host.concurrency.threads import CrossThreadCall
+from oarlock.library.remote.lane import BlockingChannel
+from oarlock.runtime.command_thread import CommandThread
 from tests import fork_server
 from tests.harness.activity import IS_OBSERVABLE
 from tests.harness.loop import SkippingLoop
@@ -75,6 +78,8 @@ def wants_real_time(item: pytest.Item) -> bool:
 
 
 def _keep_real_time() -> None:
+    global _wants_real_time
+    _wants_real_time = True  # A fixture may come before the loop.
     for loop in _loops:
         loop.keep_real_time()
 
@@ -88,16 +93,42 @@ def _on_real_time(function: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
+def _taken_along(function: Callable[[Any], asyncio.AbstractEventLoop]) -> Callable[[Any], Any]:
+    @wraps(function)
+    def call(owner: Any) -> asyncio.AbstractEventLoop:
+        other = function(owner)
+        for loop in _loops:
+            loop.take_along(other)
+        return other
+
+    return call
+
+
+def _counted(wait: Callable[[Any, float], bool]) -> Callable[[Any, float], bool]:
+    """A leader blocks its loop for a command until the clock has moved, even if that waits for the test."""
+
+    @wraps(wait)
+    def call(thread: Any, seconds: float) -> bool:
+        if _loops and _loops[0] is asyncio._get_running_loop():
+            return _loops[0].block(partial(wait, thread), seconds)
+        return wait(thread, seconds)
+
+    return call
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "real_time: does not run on virtual time; see tests/harness/plugin.py")
     if IS_OBSERVABLE:
         os.register_at_fork(before=_keep_real_time)
         patch = pytest.MonkeyPatch()
         config.add_cleanup(patch.undo)
+        patch.setattr(background._Background, "loop", _taken_along(background._Background.loop))
+        patch.setattr(CommandThread, "wait", _counted(CommandThread.wait))
         for owner, name in (
             (subprocess.Popen, "__init__"),
             (fork_server.ForkServer, "call"),
-            (background._Background, "loop"),
+            (CrossThreadCall, "__init__"),
+            (BlockingChannel, "__init__"),
         ):
             patch.setattr(owner, name, _on_real_time(getattr(owner, name)))
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import math
 import os
 import selectors
 import socket
@@ -16,16 +17,24 @@ from queue import SimpleQueue
 import pytest
 
 from oarlock.host.clock import monotonic, suspended
-from oarlock.host.concurrency.background import background_loop
+from oarlock.host.concurrency.background import background_loop, post
+from oarlock.host.concurrency.relay import relay
+from oarlock.runtime.command_thread import CommandThread
 from tests.harness import activity
 from tests.harness import loop as skipping
 from tests.harness.activity import IS_OBSERVABLE, Activity, Loopback
 from tests.harness.plugin import OarlockLoop
+from tests.polling import PATIENCE
 from tests.settings import TIMED
 
 pytestmark = pytest.mark.skipif(TIMED or not IS_OBSERVABLE, reason="all tests keep real time")
 
 HOUR = 3600.0
+
+
+@pytest.fixture(autouse=True)
+def _unlimited_jumps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(skipping, "LEAD_SECONDS_MAX", math.inf)
 
 
 def compute(seconds: float = 0.02) -> None:
@@ -102,6 +111,12 @@ async def test_the_clock_is_no_faster_than_the_real_one_while_a_thread_sleeps() 
         began = monotonic()
         await asyncio.to_thread(time.sleep, 0.05)
     assert monotonic() - began < 0.2
+
+
+async def test_the_clock_stays_within_reach_of_the_real_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(skipping, "LEAD_SECONDS_MAX", HOUR)
+    await asyncio.sleep(HOUR + 0.05)
+    assert monotonic() <= time.monotonic() + HOUR + 0.02
 
 
 async def test_timers_fire_while_a_thread_waits_for_a_socket() -> None:
@@ -186,13 +201,52 @@ async def test_a_thread_that_works_until_a_timer_fires_gets_real_time(
     assert not loop.is_virtual
 
 
+async def test_the_timers_of_the_background_loop_fire_on_time() -> None:
+    async def sleep() -> list[float]:
+        return [await asyncio.sleep(HOUR) or monotonic() - began for _ in range(3)]
+
+    began = monotonic()
+    assert await relay(background_loop(), sleep) == pytest.approx([HOUR, 2 * HOUR, 3 * HOUR], abs=0.1)
+
+
+async def test_the_clock_stands_still_while_the_background_loop_works() -> None:
+    async def work() -> None:
+        await asyncio.sleep(1)
+        compute()
+
+    async with asyncio.timeout(1.1):
+        await relay(background_loop(), work)
+
+
+async def test_the_background_loop_returns_to_real_time() -> None:
+    sleeping = asyncio.run_coroutine_threadsafe(asyncio.sleep(0.05), background_loop())
+    await asyncio.sleep(0.001)
+    asyncio.get_running_loop().keep_real_time()
+    assert sleeping.result(PATIENCE) is None
+
+
+@pytest.mark.parametrize("is_working", [True, False])
+async def test_a_wait_for_a_command_counts_as_time_unless_that_works(is_working: bool) -> None:
+    thread, event, began = CommandThread[object](), threading.Event(), monotonic()
+    thread.start(compute if is_working else event.wait)
+    while not thread.wait(0.002) and monotonic() == began:
+        pass
+    assert (monotonic() == began) == is_working
+    event.set()
+    thread.close()
+
+
+def block() -> None:
+    post(lambda: asyncio.sleep(0)).wait(PATIENCE)
+
+
 def fork() -> None:
     if not (pid := os.fork()):
         os._exit(0)
     os.waitpid(pid, 0)
 
 
-@pytest.mark.parametrize("step", [fork, lambda: subprocess.run(["true"], check=True), background_loop])
+@pytest.mark.parametrize("step", [fork, lambda: subprocess.run(["true"], check=True), block])
 async def test_other_processes_and_blocking_clients_get_real_time(step: Callable[[], object]) -> None:
     await asyncio.sleep(HOUR)
     virtual, real = monotonic(), time.monotonic()
