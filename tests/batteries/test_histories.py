@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from random import Random
 from typing import Any
 
@@ -12,7 +12,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Locks, Parts, Queue
 from oarlock.linearizability import LOCK, UNKNOWN, Model, Operation, check
-from oarlock.server.processes import HOST, PortReservation
+from tests.harness.members import Members
 from tests.polling import PATIENCE, eventually, until_started
 
 pytestmark = pytest.mark.slow
@@ -132,18 +132,8 @@ async def lock(client: Client) -> None:
 
 @asynccontextmanager
 async def members() -> AsyncIterator[list[tuple[Shop, oarlock.Replica[Shop]]]]:
-    async with AsyncExitStack() as stack:
-        ports = stack.enter_context(closing(PortReservation()))
-        peers = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
-        found = []
-        for name in peers:
-            shop = Shop()
-            replica = oarlock.Replica(
-                shop, name=name, data_dir=None, initial_cluster=peers, request_timeout=PATIENCE
-            )
-            found.append((shop, await stack.enter_async_context(replica)))
-        await until_started(replica for _, replica in found)
-        yield found
+    async with Members.at(None) as members:
+        yield [(replica.machine, replica) for replica in await members.start_three(Shop)]
 
 
 async def history(

@@ -6,15 +6,15 @@ import signal
 import socket
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import oarlock
-from oarlock.server.processes import HOST, PortReservation
-from tests.polling import PATIENCE, until
+from oarlock.server.processes import HOST
+from tests.harness.members import Members
+from tests.polling import until
 
 pytestmark = pytest.mark.processes
 
@@ -76,49 +76,31 @@ class FatalShop(Shop, version=2):
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-class Shops:
-    """Three members with `build=` and `shared=True`."""
-
-    def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
-        ports = stack.enter_context(closing(PortReservation()))
-        self.peers, self.serve = ({name: f"http://{HOST}:{ports.take()}" for name in "abc"} for _ in range(2))
-        self.directory, self._stack = directory, stack
-        self.members: list[Any] = []
-
-    def member(self, kind: type[Shop], name: str, names: str = "abc", **options: Any) -> Any:
-        return oarlock.Replica(
-            kind(),
-            name=name,
-            data_dir=self.directory / name,
-            initial_cluster={each: self.peers[each] for each in names},
-            serve=self.serve[name],
-            request_timeout=PATIENCE,
-            **{"build": kind.__name__, "shared": True, "election_timeout": 1.0} | options,
-        )
-
-    async def start(self, names: str = "abc", **options: Any) -> None:
-        self.members = [self.member(Shop, name, names, **options) for name in names]
-        self._stack.push_async_callback(lambda: asyncio.gather(*(each.close() for each in self.members)))
-        await asyncio.gather(*(each.start() for each in self.members))
-        self.client = oarlock.connect(Shop, [self.serve[name] for name in names], request_timeout=PATIENCE)
-        await self._stack.enter_async_context(self.client)
-        await self.until_healthy()
-
-    async def until_healthy(self) -> None:
-        await asyncio.gather(*(each.query(Shop.notes) for each in self.members))
-        await until(lambda: all(each.health() for each in self.members))
-
-    async def caller(self, place: str) -> Any:
-        await self.until_healthy()
-        await until(lambda: any(each.is_leader for each in self.members))
-        *followers, leader = sorted(self.members, key=lambda each: each.is_leader)
-        return {"leader": leader, "follower": (followers or [leader])[0], "remote": self.client}[place]
-
-
 @pytest.fixture
-async def shops(tmp_path: Path) -> AsyncIterator[Shops]:
-    async with AsyncExitStack() as stack:
-        yield Shops(tmp_path, stack)
+async def shops(tmp_path: Path) -> AsyncIterator[Members]:
+    options = {"build": "Shop", "shared": True, "election_timeout": 1.0}
+    async with Members.at(tmp_path, Shop, serves=True, **options) as shops:
+        yield shops
+
+
+async def start(shops: Members, names: str = "abc", **options: Any) -> Any:
+    """Start the members, and return a remote client."""
+    await shops.launch(names, **options)
+    client = await shops.connect(names)
+    await until_serving(shops)
+    return client
+
+
+async def until_serving(shops: Members) -> None:
+    await asyncio.gather(*(each.query(Shop.notes) for each in shops.running.values()))
+    await shops.until_healthy()
+
+
+async def caller_at(place: str, shops: Members, client: Any) -> Any:
+    await until_serving(shops)
+    leader = await shops.leader()
+    follower = next((each for each in shops.running.values() if each is not leader), leader)
+    return {"leader": leader, "follower": follower, "remote": client}[place]
 
 
 def count_runs(path: Path) -> int:
@@ -126,10 +108,10 @@ def count_runs(path: Path) -> int:
 
 
 @pytest.mark.parametrize("shared", [True, False])
-async def test_a_query_that_runs_again_gets_fresh_arguments(shops: Shops, shared: bool) -> None:
-    await shops.start(shared=shared)
+async def test_a_query_that_runs_again_gets_fresh_arguments(shops: Members, shared: bool) -> None:
+    client = await start(shops, shared=shared)
     for place in PLACES:
-        caller = await shops.caller(place)
+        caller = await caller_at(place, shops, client)
         customer, count = await caller.query(Shop.slowly, {"customer": "ann"})
         assert customer == "ann"
         watch = aiter(caller.watch(Shop.slowly, {"customer": "bob"}))
@@ -138,11 +120,15 @@ async def test_a_query_that_runs_again_gets_fresh_arguments(shops: Shops, shared
             await caller.submit(Shop.order, place)
 
 
-async def test_a_late_failure_keeps_its_cause(shops: Shops, tmp_path: Path) -> None:
-    await shops.start()
+async def test_a_late_failure_keeps_its_cause(shops: Members, tmp_path: Path) -> None:
+    client = await start(shops)
     for place in PLACES:
         with pytest.raises(oarlock.CommandFailed) as raised:
-            await (await shops.caller(place)).within(10).submit(Shop.misbehave, "late", str(tmp_path / place))
+            await (
+                (await caller_at(place, shops, client))
+                .within(10)
+                .submit(Shop.misbehave, "late", str(tmp_path / place))
+            )
         assert (type(raised.value.__cause__), raised.value.__cause__.args) == (Refusal, (409,))
 
 
@@ -151,48 +137,48 @@ async def test_a_late_failure_keeps_its_cause(shops: Shops, tmp_path: Path) -> N
     [("abc", "cycle", PLACES), ("abc", "socket", ["leader"]), ("a", "socket", ["remote"])],
 )
 async def test_a_command_that_never_ends_fails_once_and_writes_go_on(
-    shops: Shops, tmp_path: Path, names: str, how: str, places: list[str]
+    shops: Members, tmp_path: Path, names: str, how: str, places: list[str]
 ) -> None:
-    await shops.start(names, limits=oarlock.RuntimeLimits(command_timeout=0.5))
+    client = await start(shops, names, limits=oarlock.RuntimeLimits(command_timeout=0.5))
     for place in places:
-        caller, runs = await shops.caller(place), tmp_path / place
+        caller, runs = await caller_at(place, shops, client), tmp_path / place
         hanging = asyncio.ensure_future(caller.submit(Shop.misbehave, how, str(runs)))
         await until(runs.exists)
-        await shops.members[0].submit(Shop.order, place)
+        await shops["a"].submit(Shop.order, place)
         with pytest.raises(oarlock.CommandFailed, match=r"(?s)misbehave was undone.*in misbehave"):
             await hanging
         assert count_runs(runs) == 1
-    await shops.until_healthy()
-    assert await shops.client.query(Shop.notes) == places
+    await until_serving(shops)
+    assert await client.query(Shop.notes) == places
 
 
 @pytest.mark.parametrize(("names", "place"), [("abc", "follower"), ("a", "remote")])
 async def test_a_command_that_ends_its_process_is_retried_ever_more_slowly(
-    shops: Shops, tmp_path: Path, names: str, place: str
+    shops: Members, tmp_path: Path, names: str, place: str
 ) -> None:
-    await shops.start(names)
-    caller, runs = await shops.caller(place), tmp_path / "runs"
+    client = await start(shops, names)
+    caller, runs = await caller_at(place, shops, client), tmp_path / "runs"
     with pytest.raises(oarlock.RequestTimeout):
         await caller.within(10).submit(Shop.misbehave, "fatal", str(runs))
-    await shops.client.submit(Shop.order, "after")
+    await client.submit(Shop.order, "after")
     assert 1 <= count_runs(runs) <= 7
-    assert await shops.client.query(Shop.notes) == ["after"]
+    assert await client.query(Shop.notes) == ["after"]
 
 
 async def test_a_migration_that_ends_its_process_leaves_a_quorum_to_the_old_build(
-    shops: Shops, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    shops: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     runs = tmp_path / "runs"
     monkeypatch.setenv("SHOP_RUNS", str(runs))
+    shops.found("abc")
     monkeypatch.setenv("SHOP_PORTS", " ".join(url.rpartition(":")[2] for url in shops.peers.values()))
-    await shops.start()
-    for position, name in enumerate("ab"):
-        await shops.until_healthy()
-        await shops.members[position].close()
-        shops.members[position] = shops.member(FatalShop, name)
-        await shops.members[position].start()
+    await start(shops)
+    for name in "ab":
+        await until_serving(shops)
+        await shops.stop(name)
+        await shops.launch(name, FatalShop, build="FatalShop")
     for count in range(1, 4):
         await until(lambda count=count: count_runs(runs) >= count)
-        await shops.members[2].submit(Shop.order, "old")
-    assert await shops.members[2].query(Shop.notes) == ["old"] * 3
+        await shops["c"].submit(Shop.order, "old")
+    assert await shops["c"].query(Shop.notes) == ["old"] * 3
     assert set(runs.read_text().split()) == {"3"}

@@ -50,7 +50,7 @@ async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 async def found(fleet: Fleet, names: str, machine: Any = Counter) -> None:
     fleet.initial, fleet.machine = names, machine
     await fleet.start(names)
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
 
 
 async def deploy(fleet: Fleet, names: str, machine: Any) -> None:
@@ -61,7 +61,7 @@ async def deploy(fleet: Fleet, names: str, machine: Any) -> None:
 
 
 async def values(fleet: Fleet) -> list[int]:
-    return [await fleet[name].query(Counter.read) for name in sorted(fleet.members)]
+    return [await fleet[name].query(Counter.read) for name in sorted(fleet.running)]
 
 
 async def common_value(fleet: Fleet) -> int:
@@ -70,7 +70,7 @@ async def common_value(fleet: Fleet) -> int:
     async def claims() -> int:
         first, *others = await values(fleet)
         assert {*others} == {first}
-        assert all(member.health() for member in fleet.members.values())
+        assert all(member.health() for member in fleet.running.values())
         return first
 
     return await comes_true(claims, oarlock.Busy)
@@ -110,7 +110,7 @@ async def test_a_member_that_has_used_up_its_repairs_resumes_when_the_deployment
     kept = quarantined(tmp_path / "a")
     if is_rolled_back:
         await fleet.stop("a")
-        fleet.members["a"] = fleet.make("a")
+        fleet.running["a"] = fleet.make("a")
         await fleet["a"].start()
         value = await comes_true(exhaust)
         assert quarantined(tmp_path / "a") == kept, "a restart alone allows no further repairs"
@@ -322,7 +322,7 @@ async def test_a_settled_deployment_explains_no_later_difference(fleet: Fleet, t
     await deploy(fleet, "abc", Erratic)
     await until(lambda: not any(tmp_path.glob("*/checksums/DEPLOYMENT")))
     await fleet["a"].submit(Erratic.add, 1)
-    await until(lambda: all(member.status().difference for member in fleet.members.values()))
+    await until(lambda: all(member.status().difference for member in fleet.running.values()))
     assert len({*await values(fleet)}) == 3
 
 
@@ -342,7 +342,7 @@ async def test_new_members_do_not_replay_the_log_with_edited_code(
     await fleet.start("bc")
     await fleet.until_voters("abc")
     assert await values(fleet) == [100] * 3
-    assert not any(member.status().difference for member in fleet.members.values())
+    assert not any(member.status().difference for member in fleet.running.values())
 
 
 @pytest.mark.parametrize(("error", "times"), [(OSError("once"), 1), (oarlock.OarlockError("halted"), 3)])
@@ -420,7 +420,7 @@ async def test_a_member_that_starts_with_an_edited_command_names_it_and_both_saf
     await found(fleet, "abc")
     await fleet["a"].submit(Counter.add, 1)
     await deploy(fleet, "a", Doubled)
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
     [warning] = [each for each in caplog.messages if WARNING in each]
     assert "Doubled.add has changed" in warning
     assert "build=" in warning
@@ -540,7 +540,7 @@ async def test_wait_for_leader_waits_while_a_member_that_was_rolled_back_heals(
     await fleet["b"].submit(NewParameter.deposit, "ann", 10, 3)
     await fleet.stop("bc")  # Thus `start` returns before the member learns of that entry.
     fleet.machine = Bank
-    fleet.members["a"] = replica = fleet.make("a")
+    fleet.running["a"] = replica = fleet.make("a")
     await replica.start()
     with monkeypatch.context() as patch:
         patch.setattr(Repair, "_may_provide", lambda self: False)

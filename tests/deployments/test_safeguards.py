@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.library.consistency import replica_check, watchdog
+from oarlock.library.consistency import watchdog
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import ChecksumFiles, RecordedChecksums, read_checksums
 from oarlock.library.consistency.replay_check import ReplayCheck, state_sums
@@ -78,8 +78,6 @@ class QuietWithFee(Accounts):
 async def test_a_replay_that_only_changes_the_state_is_refused(
     member: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replica_check, "INTERVAL", 0.02)
-    monkeypatch.setattr(replica_check, "STATE_INTERVAL", 0.02)
     monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     async with member(Quiet()) as replica:
         await replica.submit(Quiet.deposit, "ann", 100)

@@ -4,7 +4,6 @@ import threading
 
 import pytest
 
-from oarlock.library.consistency import replica_check
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.machine import CaptureFailed
 from tests.library.fleet import Counter, fleet_in
@@ -47,13 +46,12 @@ class Outvoted:
 @pytest.fixture
 async def outvoted(tmp_path, monkeypatch):
     checks = {}
-    monkeypatch.setattr(replica_check, "INTERVAL", 0.1)
     monkeypatch.setattr(
         ReplicaCheck, "_request_if_due", lambda self: checks.update({self._runtime.node_id: self})
     )
     async with fleet_in(tmp_path) as fleet:
         await fleet.start("abc")
-        await until_started(fleet.members.values())
+        await until_started(fleet.running.values())
         await until(lambda: len(checks) == 3)
         yield Outvoted(fleet["b"], checks[int(fleet["b"].status().id, 16)], tmp_path / "b")
 

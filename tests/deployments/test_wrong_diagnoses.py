@@ -11,7 +11,6 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Counter, Dict, Parts
-from oarlock.library.consistency import replica_check
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, until, until_started
 
@@ -143,11 +142,7 @@ class Erratic(Parts):
 
 
 @pytest.mark.slow
-async def test_members_that_are_all_contradicted_continue(
-    urls: dict[str, str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(replica_check, "INTERVAL", 0.02)
-    monkeypatch.setattr(replica_check, "STATE_INTERVAL", 0.1)
+async def test_members_that_are_all_contradicted_continue(urls: dict[str, str]) -> None:
     async with AsyncExitStack() as stack:
         replicas = []
         for name in urls:

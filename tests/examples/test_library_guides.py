@@ -180,7 +180,7 @@ async def test_the_loop_over_changes_shows_the_stock_throughout_a_deployment(tmp
             loops[name] = tasks.create_task(run(react, module | own))
 
     async def take_on_each_member() -> None:
-        for member in fleet.members.values():
+        for member in fleet.running.values():
             async with await member.session() as session:
                 left = await session.submit(inventory.take, "oar", 1)
             await until(lambda left=left: screens == dict.fromkeys("abc", left))

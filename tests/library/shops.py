@@ -1,14 +1,13 @@
 """A shop with bugs, on objects and on SQLite, and a cluster of it that has a remote client."""
 
-import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from typing import Any
 
 import oarlock
 from oarlock.batteries import Dict
-from oarlock.server.processes import PortReservation
-from tests.polling import PATIENCE, until_started
+from tests.harness.members import Members
+from tests.polling import until_started
 
 
 def price_of(article: dict[str, int], depth: int) -> int:
@@ -50,20 +49,8 @@ class TableShop(Methods, oarlock.SqliteMachine):
 @asynccontextmanager
 async def shops(kind: Any, names: str = "a") -> AsyncIterator[list[tuple[Any, Any]]]:
     """Start members, and yield each with a remote client that only knows it. The leader is first."""
-    async with AsyncExitStack() as stack:
-        ports = stack.enter_context(closing(PortReservation()))
-        peers, urls = ({name: f"http://127.0.0.1:{ports.take()}" for name in names} for _ in range(2))
-        options = {"data_dir": None, "initial_cluster": peers, "request_timeout": PATIENCE}
-        options["election_timeout"] = 10.0  # The leader has to stay, even on a busy machine.
-        replicas = [oarlock.Replica(kind(), name=name, serve=urls[name], **options) for name in names]
-        await asyncio.gather(*map(stack.enter_async_context, replicas))
-        await until_started(replicas)
-        yield [
-            (
-                each,
-                await stack.enter_async_context(
-                    oarlock.connect(kind, urls[each.name], request_timeout=PATIENCE)
-                ),
-            )
-            for each in sorted(replicas, key=lambda each: not each.is_leader)
-        ]
+    # The leader has to stay, even on a busy machine.
+    async with Members.at(None, kind, serves=True, election_timeout=10.0) as members:
+        await until_started(replicas := await members.launch(names))
+        replicas.sort(key=lambda each: not each.is_leader)
+        yield [(each, await members.connect(each.name)) for each in replicas]

@@ -6,8 +6,10 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts
+from tests.harness.members import Members
 from tests.library import test_replica
-from tests.library.test_replica import SOON, Counter, Team
+from tests.library.counters import counter_for
+from tests.library.test_replica import SOON, Counter
 from tests.polling import PATIENCE, until
 from tests.setups.marks import local_state
 from tests.setups.setup import Setup
@@ -24,11 +26,11 @@ class Shop(Parts):
         self.prices = Dict[str, int]()
 
 
-async def test_every_member_reports_which_commands_ran(team: Team, setup: Setup) -> None:
-    await team.start("a", "b", "c")
-    changes = {name: member.changes() for name, member in team.members.items()}
-    await team.members["a"].submit(Counter.add, 5)
-    for name, member in team.members.items():
+async def test_every_member_reports_which_commands_ran(team: Members, setup: Setup) -> None:
+    await team.start("abc")
+    changes = {name: member.changes() for name, member in team.running.items()}
+    await team.running["a"].submit(Counter.add, 5)
+    for name, member in team.running.items():
         async with asyncio.timeout(PATIENCE):
             change = await anext(changes[name])
         assert (change.commands, change.replaced) == ({"add"}, False)
@@ -36,7 +38,7 @@ async def test_every_member_reports_which_commands_ran(team: Team, setup: Setup)
 
 
 @pytest.mark.not_with("sqlite")
-async def test_a_slow_reader_gets_one_event_for_all_changes(team: Team) -> None:
+async def test_a_slow_reader_gets_one_event_for_all_changes(team: Members) -> None:
     shop = Shop()
     peers = {"a": team.peers["a"]}
     async with oarlock.Replica(shop, name="a", data_dir=None, initial_cluster=peers) as replica:
@@ -65,8 +67,8 @@ async def test_a_slow_reader_gets_one_event_for_all_changes(team: Team) -> None:
 
 
 @local_state
-async def test_a_snapshot_that_replaces_the_state_is_reported(team: Team) -> None:
-    team.machine = team.with_snapshots
+async def test_a_snapshot_that_replaces_the_state_is_reported(team: Members, setup: Setup) -> None:
+    team.machine = counter_for(setup, snapshots=True)
     alone = {"initial_cluster": {"a": team.peers["a"]}, "snapshots": SOON}
     replica = await team.start("a", **alone)
     changes = replica.changes()
@@ -74,7 +76,7 @@ async def test_a_snapshot_that_replaces_the_state_is_reported(team: Team) -> Non
         await replica.submit(Counter.add, 1)
     await until(lambda: replica.status().snapshot.index > 0)
     assert not (await anext(changes)).replaced
-    await team.stop()
+    await team.close()
     replica = await team.start("a", **alone)
     assert (await anext(replica.changes(after=0))).replaced
     assert replica.peek(Counter.read) == 50

@@ -10,11 +10,11 @@ import pytest
 import oarlock
 from oarlock.library.access import ClusterView
 from oarlock.library.events import ClusterChanges, change_between
-from oarlock.library.member import reachability
 from oarlock.raft import Configuration, Member
+from tests.harness.members import Members
 from tests.library import test_replica
 from tests.library.shared import test_shared
-from tests.library.test_replica import Counter, Team
+from tests.library.test_replica import Counter
 from tests.polling import PATIENCE, until
 from tests.setups.marks import executes, in_process
 
@@ -67,10 +67,10 @@ def test_a_change_that_no_field_shows_is_no_event() -> None:
 
 
 @pytest.mark.slow
-async def test_followers_hear_that_the_leader_is_gone_and_that_it_is_back(team: Team) -> None:
-    await team.start("a", "b", "c")
-    old = team.members.pop((await team.leader()).name)
-    events = {name: member.events() for name, member in team.members.items()}
+async def test_followers_hear_that_the_leader_is_gone_and_that_it_is_back(team: Members) -> None:
+    await team.start("abc")
+    old = team.running.pop((await team.leader()).name)
+    events = {name: member.events() for name, member in team.running.items()}
     for each in events.values():
         present = await anext(each)
         assert (present.leader_changed, present.members_changed) == (True, True)
@@ -88,21 +88,20 @@ async def test_followers_hear_that_the_leader_is_gone_and_that_it_is_back(team: 
 @pytest.mark.slow
 @in_process
 async def test_a_member_that_is_connected_but_silent_is_unreachable(
-    team: Team, monkeypatch: pytest.MonkeyPatch
+    team: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reachability, "SILENCE_SECONDS", 1.5)
-    await team.start("a", "b", "c")
-    events, silent = team.members["a"].events(), team.members["c"]._access.running()
+    await team.start("abc")
+    events, silent = team.running["a"].events(), team.running["c"]._access.running()
     with monkeypatch.context() as patch:
         patch.setattr(silent.out_of_band, "send", lambda payload, to: None)
         await first(events, lambda event: "c" in event.became_unreachable)
-        assert team.members["a"]._access.running().is_connected(silent.node_id)
+        assert team.running["a"]._access.running().is_connected(silent.node_id)
     await first(events, lambda event: "c" in event.became_reachable)
 
 
 @pytest.mark.slow
 @executes
-async def test_a_slow_reader_gets_one_event_with_the_latest_state(team: Team) -> None:
+async def test_a_slow_reader_gets_one_event_with_the_latest_state(team: Members) -> None:
     replica = await team.start("a", initial_cluster={"a": team.peers["a"]})
     events = replica.events()
     assert (await anext(events)).is_leader
@@ -116,7 +115,7 @@ async def test_a_slow_reader_gets_one_event_with_the_latest_state(team: Team) ->
 
 
 @executes
-async def test_a_leader_that_stops_hears_that_it_no_longer_leads(team: Team) -> None:
+async def test_a_leader_that_stops_hears_that_it_no_longer_leads(team: Members) -> None:
     replica = await team.start("a", initial_cluster={"a": team.peers["a"]})
     events = replica.events()
     assert (await anext(events)).is_leader
@@ -129,8 +128,8 @@ async def test_a_leader_that_stops_hears_that_it_no_longer_leads(team: Team) -> 
 
 
 @pytest.mark.slow
-async def test_the_events_of_a_removed_member_end(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_the_events_of_a_removed_member_end(team: Members) -> None:
+    await team.start("abc")
     leader, follower = await team.leader(), await team.follower()
     events = follower.events()
     await first(events, lambda event: event.leader)
@@ -142,8 +141,8 @@ async def test_the_events_of_a_removed_member_end(team: Team) -> None:
 
 
 @pytest.mark.slow
-async def test_a_leader_that_leaves_hears_that_it_no_longer_leads(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_a_leader_that_leaves_hears_that_it_no_longer_leads(team: Members) -> None:
+    await team.start("abc")
     leader = await team.leader()
     heard = []
 

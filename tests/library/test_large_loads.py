@@ -24,7 +24,8 @@ from oarlock.storage import entry_cache
 from tests.deployments.test_safeguards import crash_image
 from tests.polling import PATIENCE, eventually, until
 
-pytestmark = pytest.mark.slow
+# These tests watch a member while a thread or a child works, which takes no virtual time.
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
 
 @pytest.fixture

@@ -184,9 +184,9 @@ async def test_a_refused_handover_does_not_interrupt_the_job(alone):
 @pytest.mark.parametrize("kind", ["blocking", "coroutine"])
 @pytest.mark.parametrize("way", ["transfer_leadership", "leave", "close"])
 async def test_the_next_job_begins_after_the_last_has_ended(team, kind, way):
-    await team.start("a", "b", "c")
+    await team.start("abc")
     jobs = Jobs()
-    async with offered(getattr(jobs, kind), team.members.values()):
+    async with offered(getattr(jobs, kind), team.running.values()):
         await until(lambda: jobs.running)
         with suppress(oarlock.ChangeRefused):  # A busy machine may abort a transfer.
             await getattr(await team.leader(), way)()
@@ -196,10 +196,10 @@ async def test_the_next_job_begins_after_the_last_has_ended(team, kind, way):
 
 @pytest.mark.slow
 async def test_a_member_with_a_higher_priority_waits_for_the_job(team):
-    await team.start("a", "b", "c")
-    await team.members.pop("c").close()
+    await team.start("abc")
+    await team.running.pop("c").close()
     jobs = Jobs()
-    async with offered(jobs.blocking, team.members.values()):
+    async with offered(jobs.blocking, team.running.values()):
         await until(lambda: jobs.running)
         preferred = await team.start("c", priority=5)
         async with offered(jobs.blocking, [preferred]):
@@ -209,9 +209,9 @@ async def test_a_member_with_a_higher_priority_waits_for_the_job(team):
 
 @pytest.mark.slow
 async def test_no_jobs_overlap_in_many_handovers_of_which_some_fail(team, monkeypatch):
-    await team.start("a", "b", "c")
+    await team.start("abc")
     jobs, chance, take_over, failures = Jobs(0.15), random.Random(1), transfer.take_over, 0
-    async with offered(jobs.blocking, team.members.values()):
+    async with offered(jobs.blocking, team.running.values()):
         for number in range(scaled(5, nightly=100)):
             await until(lambda number=number: len(jobs.tokens) > number)
             is_ignored = chance.random() < 0.25
@@ -227,7 +227,7 @@ async def test_no_jobs_overlap_in_many_handovers_of_which_some_fail(team, monkey
 
 @pytest.mark.slow
 async def test_a_job_can_submit_commands_while_it_stops(team):
-    await team.start("a", "b", "c")
+    await team.start("abc")
     leader, began, leaders = await team.leader(), asyncio.Event(), []
 
     async def job(leading):
@@ -247,7 +247,7 @@ async def test_a_job_can_submit_commands_while_it_stops(team):
 
 @pytest.mark.slow
 async def test_a_handover_waits_only_for_the_request_timeout(team, caplog):
-    await team.start("a", "b", "c")
+    await team.start("abc")
     leader, release, runs = await team.leader(), threading.Event(), []
 
     def stubborn(leading):
@@ -289,12 +289,12 @@ async def test_a_handover_waits_for_a_blocking_block_unless_that_has_requested_i
             work(leading)
 
     async def elect():
-        for other in team.members.values():
+        for other in team.running.values():
             with suppress(oarlock.NotLeader, oarlock.ChangeRefused):
                 await other.transfer_leadership("a")
         assert replica.is_leader
 
-    await asyncio.gather(asyncio.to_thread(replica.start), team.start("b", "c"))
+    await asyncio.gather(asyncio.to_thread(replica.start), team.start("bc"))
     try:
         await comes_true(elect)
         await asyncio.to_thread(lead, lambda leading: replica.transfer_leadership())
@@ -312,7 +312,7 @@ async def test_a_handover_waits_for_a_blocking_block_unless_that_has_requested_i
 
 @pytest.mark.slow
 async def test_a_leave_that_lacks_a_quorum_does_not_interrupt_the_job(team):
-    await team.start("a", "b", "c")
+    await team.start("abc")
     leader, follower, jobs = await team.leader(), await team.follower(), Jobs(0)
     async with offered(jobs.coroutine, [leader]):
         await until(lambda: jobs.running)
@@ -327,7 +327,7 @@ async def test_a_leave_that_lacks_a_quorum_does_not_interrupt_the_job(team):
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["transfer_leadership", "leave", "close"])
 async def test_a_handover_waits_for_the_coroutine_that_has_requested_it(team, caplog, way):
-    await team.start("a", "b", "c")
+    await team.start("abc")
     leader, jobs = await team.leader(), Jobs()
 
     async def resign():
@@ -340,7 +340,7 @@ async def test_a_handover_waits_for_the_coroutine_that_has_requested_it(team, ca
                 await asyncio.sleep(jobs.stop_seconds)
                 jobs.running.remove(leading)
 
-    async with offered(jobs.coroutine, [each for each in team.members.values() if each is not leader]):
+    async with offered(jobs.coroutine, [each for each in team.running.values() if each is not leader]):
         with pytest.raises(oarlock.LeadershipLost):
             await resign()
         assert not jobs.overlaps
@@ -353,7 +353,7 @@ async def test_a_handover_waits_for_the_coroutine_that_has_requested_it(team, ca
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["inside", "after"])
 async def test_a_job_with_a_nested_block_can_request_a_handover(team, caplog, place):
-    await team.start("a", "b", "c")
+    await team.start("abc")
     leader = await team.leader()
 
     async def resign():
@@ -372,7 +372,7 @@ async def test_a_job_with_a_nested_block_can_request_a_handover(team, caplog, pl
 
 @pytest.mark.slow
 async def test_a_handover_does_not_wait_for_a_requester_that_cannot_be_cancelled(team, caplog):
-    await team.start("a", "b", "c")
+    await team.start("abc")
     loop, began = asyncio.get_running_loop(), asyncio.Event()
 
     def blocking(leading):
@@ -398,7 +398,7 @@ async def test_a_handover_does_not_wait_for_a_requester_that_cannot_be_cancelled
 
 @pytest.mark.slow
 async def test_the_wait_for_the_job_counts_towards_the_timeout_of_a_transfer(team, monkeypatch):
-    await team.start("a", "b", "c")
+    await team.start("abc")
     leader, jobs, timeouts = await team.leader(), Jobs(), []
     transfer = ChangeRequests.transfer
 

@@ -5,8 +5,9 @@ import asyncio
 import pytest
 
 import oarlock
+from tests.harness.members import Members
 from tests.library import test_replica
-from tests.library.test_replica import Counter, Team
+from tests.library.test_replica import Counter
 from tests.polling import PATIENCE, comes_true, until
 
 # A shared member has no `leadership`, and one that stands by hands it on.
@@ -16,7 +17,7 @@ _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team
 
 
-async def hand_over(team: Team, to: str | None = None) -> None:
+async def hand_over(team: Members, to: str | None = None) -> None:
     """Let another member lead, or a certain one."""
 
     async def handed_over() -> None:
@@ -47,10 +48,10 @@ class Work:
         return asyncio.create_task(replica.leadership().run(work))
 
 
-async def test_one_member_works_at_a_time_and_each_has_a_higher_token(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_one_member_works_at_a_time_and_each_has_a_higher_token(team: Members) -> None:
+    await team.start("abc")
     work = Work()
-    tasks = [work.offer(replica) for replica in team.members.values()]
+    tasks = [work.offer(replica) for replica in team.running.values()]
     for number in range(1, 4):
         await until(lambda number=number: work.by != "" and len(work.tokens) >= number)
         await hand_over(team)
@@ -63,21 +64,21 @@ async def test_one_member_works_at_a_time_and_each_has_a_higher_token(team: Team
 
 
 @pytest.mark.slow
-async def test_the_job_rests_without_a_majority_and_continues_afterwards(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_the_job_rests_without_a_majority_and_continues_afterwards(team: Members) -> None:
+    await team.start("abc")
     survivor = await team.leader()
-    others = [name for name in team.members if name != survivor.name]
+    others = [name for name in team.running if name != survivor.name]
     work = Work()
     task = work.offer(survivor)
     await until(lambda: work.by != "")
     for name in others:
-        await team.members.pop(name).close()
+        await team.running.pop(name).close()
     await until(lambda: work.by == "")
     latest = work.tokens[-1]
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.1), survivor.leadership():
             pytest.fail("it does not lead")
-    await team.start(*others)
+    await team.start(others)
     await hand_over(team, survivor.name)
     await until(lambda: work.by != "")
     assert work.tokens[-1] > latest
@@ -86,8 +87,8 @@ async def test_the_job_rests_without_a_majority_and_continues_afterwards(team: T
         await task
 
 
-async def test_a_block_ends_with_a_clear_error_when_the_leadership_is_lost(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_a_block_ends_with_a_clear_error_when_the_leadership_is_lost(team: Members) -> None:
+    await team.start("abc")
     seen: list[oarlock.ReplicaLeadership] = []
 
     async def lose(error: Exception | None = None) -> None:
@@ -115,7 +116,7 @@ async def test_a_block_ends_with_a_clear_error_when_the_leadership_is_lost(team:
         await lose(ValueError("mine"))
 
 
-async def test_a_cancellation_from_outside_is_not_mistaken_for_a_loss(team: Team) -> None:
+async def test_a_cancellation_from_outside_is_not_mistaken_for_a_loss(team: Members) -> None:
     replica = await team.start("a", initial_cluster={"a": team.peers["a"]})
     entered = asyncio.Event()
 
@@ -134,7 +135,7 @@ async def test_a_cancellation_from_outside_is_not_mistaken_for_a_loss(team: Team
             await asyncio.Event().wait()
 
 
-async def test_a_job_ends_with_its_result_or_error_but_not_with_signs_of_an_outage(team: Team) -> None:
+async def test_a_job_ends_with_its_result_or_error_but_not_with_signs_of_an_outage(team: Members) -> None:
     replica = await team.start("a", initial_cluster={"a": team.peers["a"]})
     late, full, wrong = oarlock.RequestTimeout(5, True), oarlock.Busy("full"), ValueError("wrong")
     outcomes = iter([late, full, ExceptionGroup("both", [late, full]), 7, wrong])
@@ -152,8 +153,8 @@ async def test_a_job_ends_with_its_result_or_error_but_not_with_signs_of_an_outa
 
 
 @pytest.mark.slow
-async def test_a_job_that_ignores_its_cancellation_is_called_again(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_a_job_that_ignores_its_cancellation_is_called_again(team: Members) -> None:
+    await team.start("abc")
     replica = await team.leader()
     tokens: list[int] = []
     started = asyncio.Event()
@@ -178,8 +179,8 @@ async def test_a_job_that_ignores_its_cancellation_is_called_again(team: Team) -
 
 
 @pytest.mark.slow
-async def test_a_removed_member_does_not_wait_for_ever(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_a_removed_member_does_not_wait_for_ever(team: Members) -> None:
+    await team.start("abc")
     leader, follower = await team.leader(), await team.follower()
     waiting = asyncio.create_task(follower.leadership().__aenter__())
     await leader.remove(follower.name)

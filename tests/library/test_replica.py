@@ -17,11 +17,11 @@ from oarlock.library.identity import cluster_id, member_id
 from oarlock.server.processes import PortReservation
 from oarlock.storage import files
 from oarlock.tls.authority import Authority
+from tests.harness.members import Members
 from tests.library.counters import Counter, counter_for
 from tests.polling import PATIENCE, comes_below, comes_true, until
 from tests.setups.marks import executes, in_process, local_state, plain_only
-from tests.setups.replica import until_settled
-from tests.setups.setup import PLAIN, Setup
+from tests.setups.setup import Setup
 
 pytestmark = pytest.mark.setups(sqlite=True)
 
@@ -42,55 +42,10 @@ class Other(oarlock.StateMachine):
         return amount
 
 
-class Team:
-    """The members of a cluster on this machine, by name."""
-
-    def __init__(
-        self, directory: Path, ports: PortReservation, names: str = "abc", setup: Setup = PLAIN
-    ) -> None:
-        self.directory = directory
-        self.ports = ports
-        self.peers = {name: f"http://127.0.0.1:{ports.take()}" for name in names}
-        self.members: dict[str, oarlock.Replica[Counter]] = {}
-        self.machine = counter_for(setup)
-        self.with_snapshots = counter_for(setup, snapshots=True)
-
-    def make(self, name: str, **options: Any) -> oarlock.Replica[Counter]:
-        settings = {"data_dir": self.directory / name, "initial_cluster": self.peers, **options}
-        return oarlock.Replica(self.machine(), name=name, request_timeout=PATIENCE, **settings)
-
-    async def start(self, *names: str, **options: Any) -> oarlock.Replica[Counter]:
-        """Start members, wait until all have finished starting, and return the last of them."""
-        for name in names:
-            self.members[name] = self.make(name, **options)
-            await self.members[name].start()
-        await self.members[names[-1]].wait_for_leader()
-        await until_settled([each for each in self.members.values() if not each.status().failed])
-        return self.members[names[-1]]
-
-    async def leader(self) -> oarlock.Replica[Counter]:
-        """Return the leader, once all members agree on it."""
-        members = self.members.values()
-        await until(lambda: len({*(member.leader for member in members)} - {None}) == 1)
-        await until(lambda: any(member.is_leader for member in members))
-        return next(member for member in members if member.is_leader)
-
-    async def follower(self) -> oarlock.Replica[Counter]:
-        leader = await self.leader()
-        return next(member for member in self.members.values() if member is not leader)
-
-    async def stop(self) -> None:
-        for member in self.members.values():
-            await member.close()
-        self.members.clear()
-
-
 @pytest.fixture
-async def team(tmp_path: Path, setup: Setup) -> AsyncIterator[Team]:
-    with contextlib.closing(PortReservation()) as ports:
-        team = Team(tmp_path, ports, setup=setup)
+async def team(tmp_path: Path, setup: Setup) -> AsyncIterator[Members]:
+    async with Members.at(tmp_path, counter_for(setup), "abc") as team:
         yield team
-        await team.stop()
 
 
 @pytest.fixture
@@ -127,17 +82,17 @@ async def test_a_relative_data_directory_does_not_move_when_the_process_changes_
     assert list(elsewhere.iterdir()) == []
 
 
-async def test_every_member_accepts_commands_and_queries(team: Team) -> None:
-    await team.start("a", "b", "c")
-    for total, member in enumerate(team.members.values(), start=1):
+async def test_every_member_accepts_commands_and_queries(team: Members) -> None:
+    await team.start("abc")
+    for total, member in enumerate(team.running.values(), start=1):
         assert await member.submit(Counter.add, 1) == total
-        for other in team.members.values():
+        for other in team.running.values():
             assert await other.query(Counter.read) == total
 
 
-async def test_members_agree_on_the_leader(team: Team) -> None:
-    await team.start("a", "b", "c")
-    members = team.members.values()
+async def test_members_agree_on_the_leader(team: Members) -> None:
+    await team.start("abc")
+    members = team.running.values()
 
     async def agreed() -> None:
         for member in members:
@@ -149,33 +104,31 @@ async def test_members_agree_on_the_leader(team: Team) -> None:
 
 
 @pytest.mark.slow
-async def test_a_restarted_cluster_keeps_its_state_even_with_new_addresses(team: Team) -> None:
-    await (await team.start("a", "b", "c")).submit(Counter.add, 7)
-    await team.stop()
+async def test_a_restarted_cluster_keeps_its_state_even_with_new_addresses(team: Members) -> None:
+    await (await team.start("abc")).submit(Counter.add, 7)
+    await team.close()
     team.peers = {name: f"http://127.0.0.1:{team.ports.take()}" for name in "abc"}
-    member = await team.start(
-        "a", "b", "c", initial_cluster=",".join(f"{k}={v}" for k, v in team.peers.items())
-    )
+    member = await team.start("abc", initial_cluster=",".join(f"{k}={v}" for k, v in team.peers.items()))
     assert await member.query(Counter.read) == 7
 
 
 @pytest.mark.slow
-async def test_a_member_that_was_down_catches_up(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_a_member_that_was_down_catches_up(team: Members) -> None:
+    await team.start("abc")
     leader = await team.leader()
-    away = team.members.pop(leader.name)
+    away = team.running.pop(leader.name)
     await away.close()
-    for member in team.members.values():
+    for member in team.running.values():
         await member.submit(Counter.add, 1)
     assert await (await team.start(away.name)).query(Counter.read) == 2
 
 
 @pytest.mark.slow
-async def test_without_a_majority_requests_time_out_and_peek_still_works(team: Team, setup: Setup) -> None:
-    member = await team.start("a", "b", "c")
+async def test_without_a_majority_requests_time_out_and_peek_still_works(team: Members, setup: Setup) -> None:
+    member = await team.start("abc")
     await member.submit(Counter.add, 3)
-    for name in [name for name in team.members if name != member.name]:
-        await team.members.pop(name).close()
+    for name in [name for name in team.running if name != member.name]:
+        await team.running.pop(name).close()
     with pytest.raises(oarlock.RequestTimeout) as write:
         await member.within(0.2).submit(Counter.add, 1)
     assert write.value.seconds == 0.2
@@ -191,8 +144,8 @@ async def test_without_a_majority_requests_time_out_and_peek_still_works(team: T
         assert member.peek(Counter.read) == 3
 
 
-async def test_a_failed_command_reports_its_exception(team: Team) -> None:
-    member = await team.start("a", "b", "c")
+async def test_a_failed_command_reports_its_exception(team: Members) -> None:
+    member = await team.start("abc")
     with pytest.raises(oarlock.CommandFailed, match="ValueError: the total must not be negative") as error:
         await member.submit(Counter.add, -1)
     assert isinstance(error.value.__cause__, ValueError)
@@ -200,15 +153,15 @@ async def test_a_failed_command_reports_its_exception(team: Team) -> None:
 
 
 @in_process
-async def test_in_memory_members_need_no_directory(team: Team) -> None:
-    member = await team.start("a", "b", "c", data_dir=None)
+async def test_in_memory_members_need_no_directory(team: Members) -> None:
+    member = await team.start("abc", data_dir=None)
     assert await member.submit(Counter.add, 1) == 1
     assert list(team.directory.iterdir()) == []
 
 
 @local_state
 async def test_a_disk_failure_stops_the_member_and_is_reported(
-    team: Team, monkeypatch: pytest.MonkeyPatch
+    team: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a")
@@ -230,11 +183,11 @@ async def test_a_disk_failure_stops_the_member_and_is_reported(
     with pytest.raises(oarlock.Stopped, match="the disk failed"):
         member.peek(Counter.read)
     monkeypatch.undo()
-    await team.stop()
+    await team.close()
     assert await (await team.start("a")).query(Counter.read) in (0, 1)
 
 
-async def test_a_time_limit_for_watching_a_member_does_not_stop_it(team: Team) -> None:
+async def test_a_time_limit_for_watching_a_member_does_not_stop_it(team: Members) -> None:
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a", data_dir=None)
     for _ in range(2):
@@ -246,7 +199,7 @@ async def test_a_time_limit_for_watching_a_member_does_not_stop_it(team: Team) -
 
 
 @in_process
-async def test_a_replica_can_be_started_only_once(team: Team) -> None:
+async def test_a_replica_can_be_started_only_once(team: Members) -> None:
     team.peers = {"a": team.peers["a"]}
     unstarted = team.make("a")
     with pytest.raises(oarlock.Stopped, match="was not started"):
@@ -279,7 +232,7 @@ async def test_a_replica_that_waits_for_other_members_can_be_closed() -> None:
 
 
 @plain_only
-async def test_only_methods_of_the_replicated_class_are_accepted(team: Team) -> None:
+async def test_only_methods_of_the_replicated_class_are_accepted(team: Members) -> None:
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a")
     mistakes: list[Any] = [Other.add, Counter().add, Counter.read, "add", print, None]
@@ -300,14 +253,14 @@ async def test_only_methods_of_the_replicated_class_are_accepted(team: Team) -> 
 
 
 @plain_only
-async def test_wrong_arguments_of_a_query_are_refused_before_any_message(team: Team) -> None:
+async def test_wrong_arguments_of_a_query_are_refused_before_any_message(team: Members) -> None:
     unstarted = team.make("a")
     with pytest.raises(oarlock.UsageError, match="too many positional arguments"):
         await unstarted.query(Counter.read, 1)  # type: ignore[call-arg]
 
 
 @plain_only
-def test_a_state_machine_cannot_be_given_to_two_replicas(team: Team) -> None:
+def test_a_state_machine_cannot_be_given_to_two_replicas(team: Members) -> None:
     """Each replica would apply every command to it."""
     counter = Counter()
     first = oarlock.Replica(counter, name="a", data_dir=None, initial_cluster=PEERS)
@@ -324,24 +277,24 @@ def test_request_errors_say_whether_the_command_may_still_be_applied() -> None:
 
 @pytest.mark.slow
 async def test_with_certificates_members_connect_and_others_are_refused(
-    team: Team, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    team: Members, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     certificates = Authority(tmp_path / "ca").issue("member")
     team.peers = {name: url.replace("http:", "https:") for name, url in team.peers.items()}
-    first = await team.start("a", "b", "c", tls=certificates)
+    first = await team.start("abc", tls=certificates)
     await first.submit(Counter.add, 5)
     url = f"https://127.0.0.1:{team.ports.take()}"
     await first.add_member("d", url)
     joins = {"initial_cluster": None, "join": team.peers["a"], "peer_url": url}
     newcomer = await team.start("d", **joins, tls=certificates)
     assert await newcomer.query(Counter.read) == 5
-    await team.members.pop("b").close()
+    await team.running.pop("b").close()
     stranger = Authority(tmp_path / "stranger").issue("member")
     trusting = msgspec.structs.replace(stranger, trusted_ca_file=certificates.trusted_ca_file)
-    team.members["b"] = team.make("b", tls=trusting)
-    await team.members["b"].start()
+    team.running["b"] = team.make("b", tls=trusting)
+    await team.running["b"].start()
     with pytest.raises(oarlock.RequestTimeout):
-        await team.members["b"].within(1).query(Counter.read)
+        await team.running["b"].within(1).query(Counter.read)
     await until(lambda: "failed: its certificate is not accepted: " in caplog.text)
 
 
@@ -399,7 +352,7 @@ class TestWrongUse:
             with pytest.raises(oarlock.RequestTimeout, match=f" {seconds} s"):
                 await alone.submit(Counter.add, 1)
 
-    async def test_a_port_in_use_is_named_and_the_data_directory_is_released(self, team: Team) -> None:
+    async def test_a_port_in_use_is_named_and_the_data_directory_is_released(self, team: Members) -> None:
         taken = await asyncio.start_server(lambda *_: None, "127.0.0.1", 0)
         port = taken.sockets[0].getsockname()[1]
         with pytest.raises(oarlock.UsageError, match=f"127.0.0.1:{port}: the port is in use"):
@@ -412,7 +365,7 @@ class TestWrongUse:
 
     @pytest.mark.parametrize(("options", "complaint"), [({"name": "b"}, "belongs to member 'a', not to 'b'")])
     async def test_the_data_directory_of_another_member_is_refused(
-        self, team: Team, options: dict[str, Any], complaint: str
+        self, team: Members, options: dict[str, Any], complaint: str
     ) -> None:
         async with team.make("a"):
             pass
@@ -423,12 +376,12 @@ class TestWrongUse:
         assert str(team.directory / "a") in str(error.value)
         assert "\n" not in str(error.value)
 
-    async def test_a_data_directory_in_use_is_refused(self, team: Team) -> None:
+    async def test_a_data_directory_in_use_is_refused(self, team: Members) -> None:
         async with team.make("a"):
             with pytest.raises(oarlock.DataDirError, match=r"in use by process \d+: .* shared=True"):
                 await team.make("a").start()
 
-    async def test_a_data_directory_that_cannot_be_created_is_refused(self, team: Team) -> None:
+    async def test_a_data_directory_that_cannot_be_created_is_refused(self, team: Members) -> None:
         (team.directory / "file").write_text("")
         with pytest.raises(oarlock.DataDirError, match="cannot use this data directory"):
             await team.make("a", data_dir=team.directory / "file" / "a").start()
@@ -452,12 +405,12 @@ SOON = oarlock.SnapshotPolicy(entries=20, ratio=0.0, trailing_entries=5)
 
 
 async def enter(
-    team: Team, name: str, by: oarlock.Replica[Counter], **options: Any
+    team: Members, name: str, by: oarlock.Replica[Counter], **options: Any
 ) -> oarlock.Replica[Counter]:
     """Add a member, start it with one address of the cluster, and wait until it votes."""
     url = team.peers[name] = f"http://127.0.0.1:{team.ports.take()}"
     id_ = await by.add_member(name, url)
-    team.members[name] = member = team.make(
+    team.running[name] = member = team.make(
         name, initial_cluster=None, join=team.peers[by.name], peer_url=url, **options
     )
     await member.start()
@@ -470,7 +423,7 @@ def names(member: oarlock.Replica[Counter]) -> set[str]:
 
 
 @executes
-async def test_a_cluster_grows_from_one_member_to_three(team: Team) -> None:
+async def test_a_cluster_grows_from_one_member_to_three(team: Members) -> None:
     team.peers = {"a": team.peers["a"]}
     first = await team.start("a")
     await first.submit(Counter.add, 1)
@@ -485,28 +438,28 @@ async def test_a_cluster_grows_from_one_member_to_three(team: Team) -> None:
 
 @pytest.mark.slow
 @executes
-async def test_a_restarted_member_takes_its_identity_from_its_data_directory(team: Team) -> None:
+async def test_a_restarted_member_takes_its_identity_from_its_data_directory(team: Members) -> None:
     team.peers = {"a": team.peers["a"]}
     first = await team.start("a")
     second = await enter(team, "b", first)
     third = await enter(team, "c", second)
     await third.submit(Counter.add, 3)
-    await team.stop()
+    await team.close()
     # The arguments may be those of the first start, or may list all members.
     everyone = dict(team.peers)
-    team.members["a"] = team.make("a", initial_cluster={"a": everyone["a"]})
-    team.members["b"] = team.make("b", initial_cluster=everyone)
-    team.members["c"] = team.make("c", initial_cluster=None, join=everyone["a"], peer_url=everyone["c"])
-    for member in team.members.values():
+    team.running["a"] = team.make("a", initial_cluster={"a": everyone["a"]})
+    team.running["b"] = team.make("b", initial_cluster=everyone)
+    team.running["c"] = team.make("c", initial_cluster=None, join=everyone["a"], peer_url=everyone["c"])
+    for member in team.running.values():
         await member.start()
-    for member in team.members.values():
+    for member in team.running.values():
         assert await member.query(Counter.read) == 3
 
 
 @pytest.mark.slow
 @executes
-async def test_a_new_member_receives_a_snapshot_if_the_log_was_compacted(team: Team) -> None:
-    team.machine = team.with_snapshots
+async def test_a_new_member_receives_a_snapshot_if_the_log_was_compacted(team: Members, setup: Setup) -> None:
+    team.machine = counter_for(setup, snapshots=True)
     team.peers = {"a": team.peers["a"]}
     first = await team.start("a", snapshots=SOON)
     for _ in range(200):
@@ -515,20 +468,20 @@ async def test_a_new_member_receives_a_snapshot_if_the_log_was_compacted(team: T
     second = await enter(team, "b", first, snapshots=SOON)
     assert await second.query(Counter.read) == 200
     assert second.status().snapshot.index > 0
-    await team.stop()
+    await team.close()
     for name in "ab":
         settings: dict[str, Any] = {"initial_cluster": {"a": team.peers["a"]}}
         if name == "b":
             settings = {"initial_cluster": None, "join": team.peers["a"], "peer_url": team.peers["b"]}
-        team.members[name] = team.make(name, snapshots=SOON, **settings)
-        await team.members[name].start()
-    assert await team.members["b"].query(Counter.read) == 200
+        team.running[name] = team.make(name, snapshots=SOON, **settings)
+        await team.running[name].start()
+    assert await team.running["b"].query(Counter.read) == 200
 
 
 @pytest.mark.slow
-async def test_a_removed_member_stops_and_its_name_can_be_used_again(team: Team) -> None:
-    first = await team.start("a", "b", "c")
-    gone = team.members.pop("b")
+async def test_a_removed_member_stops_and_its_name_can_be_used_again(team: Members) -> None:
+    first = await team.start("abc")
+    gone = team.running.pop("b")
     await first.remove("b")
     await asyncio.wait_for(gone.removed, PATIENCE)
     with pytest.raises(oarlock.Stopped, match="was removed from the cluster"):
@@ -541,14 +494,14 @@ async def test_a_removed_member_stops_and_its_name_can_be_used_again(team: Team)
 
 
 @pytest.mark.slow
-async def test_a_learner_is_promoted_on_request(team: Team) -> None:
-    first = await team.start("a", "b", "c")
+async def test_a_learner_is_promoted_on_request(team: Members) -> None:
+    first = await team.start("abc")
     url = team.peers["d"] = f"http://127.0.0.1:{team.ports.take()}"
     await first.add_member("d", url, learner=True)
     with pytest.raises(oarlock.ChangeRefused) as refusal:
         await first.promote("d")
     assert refusal.value.reason is oarlock.ChangeReason.NOT_CAUGHT_UP
-    learner = team.members["d"] = team.make("d", initial_cluster=None, join=team.peers["a"], peer_url=url)
+    learner = team.running["d"] = team.make("d", initial_cluster=None, join=team.peers["a"], peer_url=url)
     await learner.start()
     await learner.submit(Counter.add, 1)
 
@@ -557,8 +510,8 @@ async def test_a_learner_is_promoted_on_request(team: Team) -> None:
 
 
 @pytest.mark.slow
-async def test_two_members_are_replaced_in_one_step(team: Team) -> None:
-    first = await team.start("c", "b", "a")
+async def test_two_members_are_replaced_in_one_step(team: Members) -> None:
+    first = await team.start("cba")
     await first.submit(Counter.add, 1)
     new = {name: f"http://127.0.0.1:{team.ports.take()}" for name in "de"}
     lines: list[str] = []
@@ -567,35 +520,35 @@ async def test_two_members_are_replaced_in_one_step(team: Team) -> None:
     )
     await until(lambda: bool(lines))
     for name, url in new.items():
-        team.members[name] = team.make(name, initial_cluster=None, join=team.peers["a"], peer_url=url)
-        await team.members[name].start()
+        team.running[name] = team.make(name, initial_cluster=None, join=team.peers["a"], peer_url=url)
+        await team.running[name].start()
     await change
     assert names(first) == {"a", "d", "e"}
     assert lines[0].startswith("added as learners, start them now: d, e")
     assert lines[-1] == "done"
-    assert await team.members["d"].query(Counter.read) == 1
+    assert await team.running["d"].query(Counter.read) == 1
 
 
 @pytest.mark.slow
-async def test_a_member_returns_after_all_others_were_replaced(team: Team) -> None:
+async def test_a_member_returns_after_all_others_were_replaced(team: Members) -> None:
     founders = dict(team.peers)
-    first = await team.start("c", "b", "a")
-    await team.members.pop("c").close()
+    first = await team.start("cba")
+    await team.running.pop("c").close()
     new = await enter(team, "d", first)
     await enter(team, "e", first)
     for name in "ab":
         await new.remove(name)
-        await team.members.pop(name).close()
+        await team.running.pop(name).close()
     assert await new.submit(Counter.add, 1) == 1
-    back = team.members["c"] = team.make("c", initial_cluster=founders)
+    back = team.running["c"] = team.make("c", initial_cluster=founders)
     await back.start()
     assert await back.query(Counter.read) == 1
-    await team.members.pop("e").close()
+    await team.running.pop("e").close()
     assert await back.submit(Counter.add, 1) == 2, "it votes"
 
 
-async def test_invalid_membership_changes_are_refused_with_the_reason(team: Team) -> None:
-    first = await team.start("a", "b", "c")
+async def test_invalid_membership_changes_are_refused_with_the_reason(team: Members) -> None:
+    first = await team.start("abc")
     with pytest.raises(oarlock.UsageError, match="there is no member 'x'; the members are a, b, c"):
         await first.remove("x")
     with pytest.raises(oarlock.UsageError, match="there is no port"):
@@ -609,8 +562,8 @@ async def test_invalid_membership_changes_are_refused_with_the_reason(team: Team
 
 @pytest.mark.slow
 @plain_only
-async def test_a_member_that_was_not_added_is_refused_with_instructions(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_a_member_that_was_not_added_is_refused_with_instructions(team: Members) -> None:
+    await team.start("abc")
     stranger = team.make(
         "x", initial_cluster=None, join=team.peers["a"], peer_url=f"http://127.0.0.1:{team.ports.take()}"
     )
@@ -622,8 +575,8 @@ async def test_a_member_that_was_not_added_is_refused_with_instructions(team: Te
 
 
 @executes
-async def test_only_the_leader_can_transfer_leadership(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_only_the_leader_can_transfer_leadership(team: Members) -> None:
+    await team.start("abc")
 
     async def handed_over() -> None:
         leader, other = await team.leader(), await team.follower()
@@ -638,16 +591,16 @@ async def test_only_the_leader_can_transfer_leadership(team: Team) -> None:
 
 
 @pytest.mark.slow
-async def test_a_leader_that_is_closed_hands_over_without_an_election_timeout(team: Team) -> None:
-    await team.start("a", "b", "c", election_timeout=2.0)
+async def test_a_leader_that_is_closed_hands_over_without_an_election_timeout(team: Members) -> None:
+    await team.start("abc", election_timeout=2.0)
     clock = asyncio.get_running_loop().time
 
     async def pause() -> float:
         leader, other = await team.leader(), await team.follower()
-        del team.members[leader.name]
+        del team.running[leader.name]
         began = clock()
         await leader.close()
-        led = any(member.is_leader for member in team.members.values())  # before the old leader had stopped
+        led = any(member.is_leader for member in team.running.values())  # before the old leader had stopped
         await other.submit(Counter.add, 1)
         seconds = clock() - began
         await team.start(leader.name, election_timeout=2.0)
@@ -658,33 +611,33 @@ async def test_a_leader_that_is_closed_hands_over_without_an_election_timeout(te
 
 
 @local_state
-async def test_a_closing_leader_does_not_hand_over_to_a_closed_member(team: Team) -> None:
+async def test_a_closing_leader_does_not_hand_over_to_a_closed_member(team: Members) -> None:
     """The leader heard from the closed member only a moment ago."""
-    await team.start("a", "b", "c", election_timeout=5.0)
-    leader = next(member for member in team.members.values() if member.is_leader)
+    await team.start("abc", election_timeout=5.0)
+    leader = next(member for member in team.running.values() if member.is_leader)
     if leader.name == "c":  # between equal members, the leader chooses this one
-        leader = team.members[await leader.transfer_leadership("b")]
-    last = next(member for member in team.members.values() if member.name not in ("c", leader.name))
-    await team.members["c"].close()
+        leader = team.running[await leader.transfer_leadership("b")]
+    last = next(member for member in team.running.values() if member.name not in ("c", leader.name))
+    await team.running["c"].close()
     await leader.close()
     assert last.is_leader
 
 
-async def test_the_member_with_the_highest_priority_becomes_leader(team: Team) -> None:
+async def test_the_member_with_the_highest_priority_becomes_leader(team: Members) -> None:
     options = {"election_timeout": 0.2, "heartbeat_interval": 0.02}
     for name in "abc":
-        team.members[name] = team.make(name, priority=5 if name == "b" else None, **options)
-        await team.members[name].start()
-    preferred = team.members["b"]
+        team.running[name] = team.make(name, priority=5 if name == "b" else None, **options)
+        await team.running[name].start()
+    preferred = team.running["b"]
     await until(lambda: preferred.is_leader and [info.priority for info in preferred.members].count(5) == 1)
 
 
 @pytest.mark.slow
-async def test_lease_reads_are_answered(team: Team) -> None:
-    member = await team.start("a", "b", "c", lease_reads=True)
+async def test_lease_reads_are_answered(team: Members) -> None:
+    member = await team.start("abc", lease_reads=True)
     for total in range(1, 20):
         assert await member.submit(Counter.add, 1) == total
-        for other in team.members.values():
+        for other in team.running.values():
             assert await other.query(Counter.read) == total
 
 
@@ -692,12 +645,12 @@ async def test_lease_reads_are_answered(team: Team) -> None:
 
 
 @local_state
-async def test_a_stale_query_needs_no_majority_soon_after_a_confirmed_query(team: Team) -> None:
-    member = await team.start("a", "b", "c")
+async def test_a_stale_query_needs_no_majority_soon_after_a_confirmed_query(team: Members) -> None:
+    member = await team.start("abc")
     await member.submit(Counter.add, 3)
     await member.query(Counter.read)
-    for name in [name for name in team.members if name != member.name]:
-        await team.members.pop(name).close()
+    for name in [name for name in team.running if name != member.name]:
+        await team.running.pop(name).close()
     assert await member.stale(600.0).within(0.2).query(Counter.read) == 3
     with pytest.raises(oarlock.RequestTimeout):
         await member.within(0.2).stale(0.001).query(Counter.read)
@@ -706,9 +659,9 @@ async def test_a_stale_query_needs_no_majority_soon_after_a_confirmed_query(team
 
 
 @pytest.mark.slow
-async def test_a_session_executes_commands_once_and_can_be_resumed_by_another_member(team: Team) -> None:
-    member = await team.start("a", "b", "c")
-    other = next(one for one in team.members.values() if one is not member)
+async def test_a_session_executes_commands_once_and_can_be_resumed_by_another_member(team: Members) -> None:
+    member = await team.start("abc")
+    other = next(one for one in team.running.values() if one is not member)
     async with await member.session() as session:
         assert await session.submit(Counter.add, 5) == 5
         assert sorted(await asyncio.gather(*(session.submit(Counter.add, 1) for _ in range(5)))) == [
@@ -735,19 +688,19 @@ async def test_a_session_executes_commands_once_and_can_be_resumed_by_another_me
     assert await other.query(Counter.read) == 11
 
 
-async def test_a_session_repeats_commands_when_the_leader_changes(team: Team) -> None:
-    await team.start("a", "b", "c", election_timeout=0.2, heartbeat_interval=0.02)
+async def test_a_session_repeats_commands_when_the_leader_changes(team: Members) -> None:
+    await team.start("abc", election_timeout=0.2, heartbeat_interval=0.02)
     leader, other = await team.leader(), await team.follower()
     async with await other.session() as session:
         pending = [asyncio.ensure_future(session.submit(Counter.add, 1)) for _ in range(50)]
         await asyncio.sleep(0)
-        await team.members.pop(leader.name).close()
+        await team.running.pop(leader.name).close()
         assert sorted(await asyncio.gather(*pending)) == list(range(1, 51))
 
 
 @in_process
 async def test_a_session_repeats_a_command_whose_answer_was_lost(
-    team: Team, monkeypatch: pytest.MonkeyPatch
+    team: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a")
@@ -768,7 +721,7 @@ async def test_a_session_repeats_a_command_whose_answer_was_lost(
         assert await member.query(Counter.read) == 5
 
 
-async def test_a_session_keeps_itself_alive_until_it_is_left(team: Team) -> None:
+async def test_a_session_keeps_itself_alive_until_it_is_left(team: Members) -> None:
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a")
     left = await member.session(timeout=0.5)
@@ -793,11 +746,11 @@ async def test_a_session_keeps_itself_alive_until_it_is_left(team: Team) -> None
 
 
 @pytest.mark.slow
-async def test_a_timeout_in_a_session_says_whether_the_command_may_still_be_applied(team: Team) -> None:
-    member = await team.start("a", "b", "c")
+async def test_a_timeout_in_a_session_says_whether_the_command_may_still_be_applied(team: Members) -> None:
+    member = await team.start("abc")
     session = await member.session()
-    for name in [name for name in team.members if name != member.name]:
-        await team.members.pop(name).close()
+    for name in [name for name in team.running if name != member.name]:
+        await team.running.pop(name).close()
     await until(lambda: not member.is_leader and member.leader is None)
     session._request_timeout = 0.3
     with pytest.raises(oarlock.RequestTimeout) as error:
@@ -808,8 +761,8 @@ async def test_a_timeout_in_a_session_says_whether_the_command_may_still_be_appl
         await session.submit(Counter.add, 1)
 
 
-async def test_the_status_reports_the_leader_and_the_progress_of_its_peers(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_the_status_reports_the_leader_and_the_progress_of_its_peers(team: Members) -> None:
+    await team.start("abc")
     await (await team.leader()).submit(Counter.add, 1)
 
     async def status_complete() -> oarlock.Status:
@@ -831,29 +784,29 @@ async def test_the_status_reports_the_leader_and_the_progress_of_its_peers(team:
 
 
 @pytest.mark.slow
-async def test_a_member_that_lost_its_data_returns_and_no_acknowledged_command_is_lost(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_a_member_that_lost_its_data_returns_and_no_acknowledged_command_is_lost(team: Members) -> None:
+    await team.start("abc")
     leader = await team.leader()
-    absent, forgetful = (name for name, member in team.members.items() if member is not leader)
+    absent, forgetful = (name for name, member in team.running.items() if member is not leader)
     # Only a member that knows of a committed entry can tell the other that their cluster is not new.
-    assert await team.members[absent].query(Counter.read) == 0
-    await team.members.pop(absent).close()
+    assert await team.running[absent].query(Counter.read) == 0
+    await team.running.pop(absent).close()
     assert await leader.submit(Counter.add, 10) == 10
-    await team.stop()
+    await team.close()
 
     shutil.rmtree(team.directory / forgetful)
     for name in (absent, forgetful):
-        team.members[name] = team.make(name)
-    await team.members[absent].start()
-    returning = asyncio.create_task(team.members[forgetful].start())
+        team.running[name] = team.make(name)
+    await team.running[absent].start()
+    returning = asyncio.create_task(team.running[forgetful].start())
     with pytest.raises(oarlock.RequestTimeout):
-        await team.members[absent].within(3.0).query(Counter.read)
+        await team.running[absent].within(3.0).query(Counter.read)
     assert not returning.done()
 
-    witness = team.members["back"] = team.make(({*"abc"} - {absent, forgetful}).pop())
+    witness = team.running["back"] = team.make(({*"abc"} - {absent, forgetful}).pop())
     await witness.start()
     await asyncio.wait_for(returning, PATIENCE)
-    returned = team.members[forgetful]
+    returned = team.running[forgetful]
     assert await returned.query(Counter.read) == 10
 
     async def votes() -> None:
@@ -864,14 +817,14 @@ async def test_a_member_that_lost_its_data_returns_and_no_acknowledged_command_i
 
 @local_state
 async def test_every_member_logs_the_name_of_the_new_leader_and_the_reason(
-    team: Team, caplog: pytest.LogCaptureFixture
+    team: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", "oarlock")
 
     def logged(pattern: str) -> int:
         return len([message for message in caplog.messages if re.fullmatch(pattern, message)])
 
-    await team.start("a", "b", "c")
+    await team.start("abc")
     first = await team.leader()
     await until(lambda: logged(rf"{first.name} became leader at term \d+") == 2)
     assert logged(rf"{first.name} was elected leader in term \d+ with the votes of .* and .") == 1
@@ -882,7 +835,7 @@ async def test_every_member_logs_the_name_of_the_new_leader_and_the_reason(
     )
     await until(lambda: logged(handed_over) == 3)
     for name in [name for name in "abc" if name != target]:
-        await team.members.pop(name).close()
+        await team.running.pop(name).close()
     await until(
         lambda: logged(f"this member, {target}, is no longer the leader: no quorum answered for .*") == 1
     )

@@ -35,8 +35,9 @@ from oarlock.wire.handshake import (
     encode_handshake,
 )
 from oarlock.wire.messages import encode_messages
+from tests.harness.members import Members
 from tests.library import test_replica
-from tests.library.test_replica import Counter, Team
+from tests.library.test_replica import Counter
 from tests.polling import eventually, until
 from tests.shared_member import command_of, has_ended, member_in
 
@@ -66,7 +67,7 @@ class Book(oarlock.StateMachine):
         return self.lines
 
 
-def alone(team: Team, **options: Any) -> oarlock.Replica[Book]:
+def alone(team: Members, **options: Any) -> oarlock.Replica[Book]:
     peers = {"a": team.peers["a"]}
     return oarlock.Replica(Book(), name="a", data_dir=team.directory / "a", initial_cluster=peers, **options)
 
@@ -84,7 +85,7 @@ def files_with(text: str, directory: Path) -> list[Path]:
 
 
 @pytest.mark.slow
-async def test_a_member_joins_and_gets_a_snapshot_at_http_and_https_urls(team: Team) -> None:
+async def test_a_member_joins_and_gets_a_snapshot_at_http_and_https_urls(team: Members) -> None:
     url = team.peers["b"].replace("http:", "https:")
     policy = oarlock.SnapshotPolicy(trailing_entries=0, trailing_bytes=0)
     async with alone(team, secret=OLD, snapshots=policy) as first:
@@ -99,8 +100,8 @@ async def test_a_member_joins_and_gets_a_snapshot_at_http_and_https_urls(team: T
 
 
 @pytest.mark.slow
-async def test_a_rolling_rotation_under_load_fails_no_call(team: Team) -> None:
-    await team.start("a", "b", "c", secret=OLD)
+async def test_a_rolling_rotation_under_load_fails_no_call(team: Members) -> None:
+    await team.start("abc", secret=OLD)
     totals: list[int] = []
 
     async def write(replica: oarlock.Replica[Counter], done: asyncio.Event) -> None:
@@ -115,19 +116,19 @@ async def test_a_rolling_rotation_under_load_fails_no_call(team: Team) -> None:
             done = asyncio.Event()
             async with asyncio.TaskGroup() as load:
                 for other in "abc".replace(name, ""):
-                    load.create_task(write(team.members[other], done))
+                    load.create_task(write(team.running[other], done))
                 before = len(totals)
                 await until(lambda before=before: len(totals) > before)
-                await team.members.pop(name).close()
+                await team.running.pop(name).close()
                 await team.start(name, secret=secret)
                 done.set()
     assert sorted(totals) == list(range(1, len(totals) + 1))
-    assert await team.members["c"].query(Counter.read) == len(totals)
+    assert await team.running["c"].query(Counter.read) == len(totals)
 
 
 @pytest.mark.slow
 async def test_no_log_status_or_file_has_the_secret_or_a_key(
-    team: Team, caplog: pytest.LogCaptureFixture
+    team: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
     async with alone(team, secret=OLD) as replica:
@@ -141,7 +142,7 @@ async def test_no_log_status_or_file_has_the_secret_or_a_key(
 
 
 @pytest.mark.processes
-async def test_a_shared_member_has_the_secret_but_its_process_does_not_show_it(team: Team) -> None:
+async def test_a_shared_member_has_the_secret_but_its_process_does_not_show_it(team: Members) -> None:
     directory = team.directory / "a"
     try:
         async with alone(team, secret=OLD, shared=True, request_timeout=60) as replica:
@@ -184,7 +185,7 @@ def context_with(*secrets: str) -> ssl.SSLContext:
     return Secrets.of(secrets).contexts()[1]
 
 
-async def routes(team: Team, snapshot_index: int) -> dict[str, bytes]:
+async def routes(team: Members, snapshot_index: int) -> dict[str, bytes]:
     """Return what a caller sends on each route of the peer port of the cluster that only has "a"."""
     versions, own, caller = (PROTOCOL_VERSION, PROTOCOL_VERSION), member_id("oarlock", "a"), 7
     cluster = cluster_id("oarlock", "a")
@@ -228,7 +229,7 @@ def strangers(directory: Path) -> Iterator[ssl.SSLContext]:
 
 
 @pytest.mark.slow
-async def test_a_caller_without_the_secret_reads_and_changes_nothing_on_any_route(team: Team) -> None:
+async def test_a_caller_without_the_secret_reads_and_changes_nothing_on_any_route(team: Members) -> None:
     url = team.peers["a"]
     async with alone(team, secret=OLD) as replica:
         await replica.submit(Book.write, "one")
@@ -247,7 +248,7 @@ async def test_a_caller_without_the_secret_reads_and_changes_nothing_on_any_rout
         await until(lambda: replica.status().term >= 1000)
 
 
-async def test_a_member_sends_nothing_to_a_listener_with_another_secret(team: Team) -> None:
+async def test_a_member_sends_nothing_to_a_listener_with_another_secret(team: Members) -> None:
     received: list[bytes] = []
     attempts = 0
 
@@ -277,14 +278,12 @@ async def test_a_member_sends_nothing_to_a_listener_with_another_secret(team: Te
     ],
 )
 async def test_a_join_with_the_wrong_secret_says_so_on_both_sides(
-    team: Team,
+    team: Members,
     caplog: pytest.LogCaptureFixture,
-    monkeypatch: pytest.MonkeyPatch,
     ours: Any,
     theirs: str | None,
     complaint: str,
 ) -> None:
-    monkeypatch.setattr("oarlock.node.replacement.REJECTED_SECONDS", 0.0)
     async with alone(team, secret=theirs):
         joining = team.make(
             "b", initial_cluster=None, join=team.peers["a"], peer_url=team.peers["b"], secret=ours
@@ -297,7 +296,7 @@ async def test_a_join_with_the_wrong_secret_says_so_on_both_sides(
 
 
 @pytest.mark.slow
-async def test_initial_members_with_different_secrets_say_so_in_their_status(team: Team) -> None:
+async def test_initial_members_with_different_secrets_say_so_in_their_status(team: Members) -> None:
     async with team.make("a", secret=OLD) as a, team.make("b", secret=NEW) as b, team.make("c") as c:
         await until(lambda: all(repr(each.status().peers).count("same secret") == 2 for each in (a, b, c)))
 
@@ -305,7 +304,7 @@ async def test_initial_members_with_different_secrets_say_so_in_their_status(tea
 @pytest.mark.slow
 @pytest.mark.parametrize(("ours", "theirs"), [(NEW, OLD), ([NEW, OLD], OLD), (None, OLD), (OLD, None)])
 async def test_the_timeouts_of_an_initial_member_name_the_peer_with_another_secret(
-    team: Team, ours: Any, theirs: str | None
+    team: Members, ours: Any, theirs: str | None
 ) -> None:
     async with team.make("a", secret=theirs), team.make("b", secret=ours) as b:
         await until(lambda: "same secret" in repr(b.status().peers))
@@ -325,7 +324,7 @@ async def test_the_timeouts_of_an_initial_member_name_the_peer_with_another_secr
 
 @pytest.mark.slow
 async def test_a_join_with_the_wrong_secret_does_not_blame_an_address_that_is_down(
-    team: Team, monkeypatch: pytest.MonkeyPatch
+    team: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("oarlock.node.replacement.RETRY_SECONDS", 0.0)
     addresses = [team.peers["a"], team.peers["c"]]

@@ -28,8 +28,9 @@ from oarlock.machine.values.calls import DEPTH_MAX, encode_call
 from oarlock.monitoring import listener as monitoring
 from oarlock.raft import membership
 from oarlock.server.processes import HOST
+from tests.harness.members import Members
 from tests.library.remote.conftest import members as members
-from tests.library.remote.office import Members
+from tests.library.remote.office import until_waiting
 from tests.polling import PATIENCE
 from tests.refusals.level import LARGE, Provoke, Table, answer_to, large, refused, stays_level, together
 
@@ -393,7 +394,7 @@ async def failing_watch(cluster: Cluster) -> Provoke:
     async def fail_while_waiting(caller: Any) -> None:
         watch = caller.watch(Depot.check, large())
         waiting = asyncio.create_task(refused(watch.wait_while(0, PATIENCE), UsageError, "not empty"))
-        await cluster.members.until_waiting(1)
+        await until_waiting(cluster.members, 1)
         await caller.submit(caller.machine.files.set, "a", b"")
         await waiting
         await caller.submit(caller.machine.files.clear)

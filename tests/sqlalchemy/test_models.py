@@ -1,6 +1,5 @@
 """A model that was edited after its table had been created is reported."""
 
-from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
@@ -10,7 +9,7 @@ from sqlalchemy.orm import Session, declarative_base
 import oarlock
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlalchemy import engine
-from tests.sqlite.cluster import Cluster
+from tests.harness.members import Members
 from tests.sqlite.members import Leader
 
 
@@ -93,12 +92,12 @@ def test_a_reflected_table_does_not_hide_an_edited_model() -> None:
 
 @pytest.mark.slow
 async def test_a_member_that_restarts_with_an_edited_model_shows_it_in_its_status(tmp_path: Any) -> None:
-    async with AsyncExitStack() as stack:
-        cluster, old, new = Cluster(tmp_path, stack), shop(), shop(unique=True)
-        replica = await cluster.start(old)
+    async with Members.at(tmp_path) as cluster:
+        old, new = shop(), shop(unique=True)
+        replica = await cluster.launch_one(old)
         assert await replica.submit(old.count) == 0
         await replica.close()
-        replica = await cluster.start(new)
+        replica = await cluster.launch_one(new)
         assert await replica.query(new.names) == []
         assert "only the model has the unique index" in repr(replica.status())
 
@@ -106,6 +105,6 @@ async def test_a_member_that_restarts_with_an_edited_model_shows_it_in_its_statu
 @pytest.mark.slow
 @pytest.mark.parametrize("build", [None, "first"])
 async def test_the_first_query_of_a_new_cluster_waits_for_its_tables(tmp_path: Any, build: Any) -> None:
-    async with AsyncExitStack() as stack:
-        replica = await Cluster(tmp_path, stack).start(cls := shop(), build=build)
+    async with Members.at(tmp_path) as cluster:
+        replica = await cluster.launch_one(cls := shop(), build=build)
         assert await replica.query(cls.names) == []

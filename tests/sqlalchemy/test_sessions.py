@@ -5,7 +5,7 @@ import cProfile
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, closing, nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -22,10 +22,10 @@ from oarlock.machine.execution.on_leader.executor import Sender
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlalchemy import engine
 from oarlock.sqlite.calls import run_call
+from tests.harness.members import Members
 from tests.polling import PATIENCE, comes_true, until
 from tests.settings import NIGHTLY
 from tests.sqlalchemy.bank import Account, Base, Teller, bank_with, follow, held
-from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Leader
 from tests.sqlite.test_leaders import by_role
 from tests.sqlite.test_statement_log import assert_replays
@@ -381,8 +381,8 @@ async def test_a_cluster_keeps_nothing(tmp_path: Path) -> None:
             await leader.transfer_leadership(member.name)
 
     Bank = bank_with(expire_on_commit=False)
-    async with AsyncExitStack() as stack:
-        replicas = await Cluster(tmp_path, stack).start_three(Bank)
+    async with Members.at(tmp_path) as cluster:
+        replicas = await cluster.start_three(Bank)
         for count, member in enumerate(replicas * 2):
             # A pause of this process aborts a transfer.
             await comes_true(partial(let_lead, member), oarlock.RequestError, oarlock.ChangeRefused)
@@ -404,8 +404,8 @@ async def test_a_command_that_its_time_limit_ends_leaves_nothing(tmp_path: Path)
             while True:
                 self.SESSION.execute(sa.select(Account)).all()
 
-    async with AsyncExitStack() as stack:
-        replica = await Cluster(tmp_path, stack).start(Bank, limits=oarlock.RuntimeLimits(command_timeout=1))
+    async with Members.at(tmp_path) as cluster:
+        replica = await cluster.launch_one(Bank, limits=oarlock.RuntimeLimits(command_timeout=1))
         hanging = asyncio.ensure_future(replica.submit(Bank.hang))
         await until(has_debited.is_set)
         assert await replica.submit(Bank.run, [LOOK, COMMIT]) == [100]

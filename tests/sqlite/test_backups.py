@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 async def test_they_wait_for_the_entry_and_include_it(cluster, tmp_path, monkeypatch):
-    await until_started([replica := await cluster.start(Bank)])
+    await until_started([replica := await cluster.launch_one(Bank)])
     runtime, adapter = replica._access.running(), replica._adapter
     may_apply, apply = threading.Event(), SqliteLog._run
     monkeypatch.setattr(executor, "LONG_SECONDS", 0)

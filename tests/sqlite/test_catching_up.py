@@ -8,8 +8,8 @@ import oarlock
 from oarlock.library.member import snapshot_timing
 from oarlock.library.versions import features
 from oarlock.machine.levels import Since
+from tests.harness.members import Members
 from tests.polling import until
-from tests.sqlite.cluster import Cluster
 
 pytestmark = pytest.mark.slow
 
@@ -52,9 +52,9 @@ async def leave_first_behind(replicas: list[Any]) -> None:
         await each.close()
 
 
-async def orders_after_deployment(cluster: Cluster, **options: Any) -> list[int]:
+async def orders_after_deployment(cluster: Members, **options: Any) -> list[int]:
     """Start all members with an edited command, and return the orders that the first one has."""
-    other, _, first = [await cluster.start(DearShop, name, "abc", **options) for name in "bca"]
+    other, _, first = [await cluster.launch_one(DearShop, name, "abc", **options) for name in "bca"]
     await other.submit(DearShop.order)
     index = other.status().applied_index
     await until(lambda: first.status().applied_index >= index)  # Until then, it may forward its calls.
@@ -64,7 +64,7 @@ async def orders_after_deployment(cluster: Cluster, **options: Any) -> list[int]
 @pytest.mark.parametrize("builds", [(None, None), ("1", "2")], ids=["plain", "builds"])
 @pytest.mark.parametrize("has_other_sqlite", [False, True])
 async def test_only_another_sqlite_makes_it_copy_the_database(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: Any, builds: tuple, has_other_sqlite: bool
+    cluster: Members, monkeypatch: pytest.MonkeyPatch, caplog: Any, builds: tuple, has_other_sqlite: bool
 ) -> None:
     await leave_first_behind(await cluster.start_three(Shop, build=builds[0]))
     if has_other_sqlite:
@@ -75,7 +75,7 @@ async def test_only_another_sqlite_makes_it_copy_the_database(
 
 
 async def test_another_python_copies_nothing(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: Any
+    cluster: Members, monkeypatch: pytest.MonkeyPatch, caplog: Any
 ) -> None:
     await leave_first_behind(await cluster.start_three(Shop))
     monkeypatch.setattr("platform.python_version_tuple", lambda: ("3", "99", "0"))
@@ -86,7 +86,7 @@ async def test_another_python_copies_nothing(
 
 @pytest.mark.parametrize("is_converted", [False, True])
 async def test_in_a_cluster_from_0_7_it_gets_statements_but_no_calls(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: Any, is_converted: bool
+    cluster: Members, monkeypatch: pytest.MonkeyPatch, caplog: Any, is_converted: bool
 ) -> None:
     monkeypatch.setattr(features, "LEVEL", Since.BUILDS)
     replicas = await cluster.start_three(Shop)
@@ -101,16 +101,16 @@ async def test_in_a_cluster_from_0_7_it_gets_statements_but_no_calls(
 
 
 async def test_calls_from_before_the_statements_stay_withheld(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(features, "LEVEL", Since.BUILDS)
-        replica = await cluster.start(Shop)
+        replica = await cluster.launch_one(Shop)
         await replica.submit(Shop.order)
     last_call = replica._adapter.last_run["order"]
     await replica.upgrade()
     await replica.submit(Shop.order)
     first_statement = replica._adapter.last_run["order"]
     await replica.close()
-    log = (await cluster.start(DearShop))._access.running().raft.log
+    log = (await cluster.launch_one(DearShop))._access.running().raft.log
     assert last_call < log.base_index == first_statement - 1

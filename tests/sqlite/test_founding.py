@@ -9,7 +9,7 @@ import pytest
 import oarlock
 from oarlock.library.versions.features import Features
 from oarlock.machine.levels import Since
-from tests.sqlite.cluster import Cluster
+from tests.harness.members import Members
 
 pytestmark = pytest.mark.slow
 
@@ -29,18 +29,18 @@ class SaltedTwice(Salted, version=2):
 
 
 async def test_a_member_that_is_recovered_before_its_first_entry_logs_its_schema(
-    cluster: Cluster, tmp_path: Path
+    cluster: Members, tmp_path: Path
 ) -> None:
-    lonely = await cluster.start(Salted, "a", "abc", unsafe_skip_bootstrap_check=True)
+    lonely = await cluster.launch_one(Salted, "a", "abc", unsafe_skip_bootstrap_check=True)
     await lonely.close()
     await asyncio.to_thread(oarlock.recover, tmp_path / "a", force=True)
-    replica = await cluster.start(Salted, "a", "abc")
+    replica = await cluster.launch_one(Salted, "a", "abc")
     assert (await replica.query(Salted.count), replica.status().machine.level) == (1, Since.STATEMENTS)
 
 
 @pytest.mark.parametrize(("cls", "version"), [(Salted, 1), (SaltedTwice, 2)])
 async def test_an_upgrade_right_after_the_first_start_waits_for_the_schema(
-    cluster: Cluster, cls: Any, version: int, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, cls: Any, version: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     announced, log_level = asyncio.Event(), Features._log_level
 
@@ -49,7 +49,7 @@ async def test_an_upgrade_right_after_the_first_start_waits_for_the_schema(
         await log_level(features)
 
     monkeypatch.setattr(Features, "_log_level", log_level_later)
-    replica = await cluster.start(cls)
+    replica = await cluster.launch_one(cls)
     upgrading = asyncio.ensure_future(replica.upgrade())
     await asyncio.wait([upgrading], timeout=0.3)
     announced.set()

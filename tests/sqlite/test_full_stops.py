@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from oarlock.sqlite.writer import Writer
+from tests.harness.members import Members
 from tests.polling import until, until_started
-from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Bank
 
 pytestmark = pytest.mark.slow
@@ -36,9 +36,9 @@ async def close_after(replica: Any, seconds: float) -> None:
     await replica.close()
 
 
-async def start_all(cluster: Cluster, count: int) -> list[Any]:
+async def start_all(cluster: Members, count: int) -> list[Any]:
     names = "abcde"[:count]
-    replicas = [await cluster.start(Bank, each, names) for each in names]
+    replicas = [await cluster.launch_one(Bank, each, names) for each in names]
     await until_started(replicas)
     return replicas
 
@@ -52,10 +52,9 @@ FIVE = product(
 
 @pytest.mark.parametrize(("delays", "pauses"), [*THREE, *FIVE], ids=str)
 async def test_no_statement_runs_again_on_another_sqlite(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: Any, delays: tuple, pauses: tuple
+    cluster: Members, monkeypatch: pytest.MonkeyPatch, caplog: Any, delays: tuple, pauses: tuple
 ) -> None:
     """Each member gets its messages with a delay, and stops after a pause. The last one is the leader."""
-    monkeypatch.setattr("oarlock.runtime.drain._DRAIN_TIMEOUTS", 4)  # The machine may be busy.
     replicas = sorted(await start_all(cluster, len(delays)), key=lambda each: each.is_leader)
     runtimes = [each._access.running() for each in replicas]
     for runtime, seconds in zip(runtimes, delays, strict=True):

@@ -24,8 +24,9 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.same_code import SameCode
 from oarlock.library.member import snapshot_timing
 from oarlock.sqlite.kept_copy import MARKER
+from tests.harness.members import Members
 from tests.polling import until
-from tests.sqlite.cluster import Cluster, close_without_snapshot
+from tests.sqlite.cluster import close_without_snapshot
 from tests.sqlite.members import Bank
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc")]
@@ -133,8 +134,8 @@ def balances_after(payments: int) -> dict[str, int]:
     return {"ann": 1000 - payments, "bob": 1000 + payments, "eve": 1000}
 
 
-async def test_a_crash_at_each_step_of_a_stop_and_a_start(cluster: Cluster, tmp_path: Path) -> None:
-    replica = await cluster.start(Bank)
+async def test_a_crash_at_each_step_of_a_stop_and_a_start(cluster: Members, tmp_path: Path) -> None:
+    replica = await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 1)
     await replica.snapshot()
     await replica.submit(Bank.transfer, "ann", "bob", 1)
@@ -143,20 +144,20 @@ async def test_a_crash_at_each_step_of_a_stop_and_a_start(cluster: Cluster, tmp_
         await replica.close()
     start = Crashes(tmp_path / "a", tmp_path / "start")
     with start.watching():
-        replica = await cluster.start(Bank)
+        replica = await cluster.launch_one(Bank)
     await close_without_snapshot(replica)
 
     for crashes in (stop, start):
         assert {any(each.glob(f"sqlite/*/{MARKER}")) for each in crashes.images()} == {True, False}
         for image in crashes.images():
-            replica = await cluster.start(Bank, data_dir=image)
+            replica = await cluster.launch_one(Bank, data_dir=image)
             assert await replica.query(Bank.balances) == balances_after(2), image
             assert await replica.submit(Bank.transfer, "ann", "bob", 1) == 3, image
             await close_without_snapshot(replica)
 
 
 async def test_a_crash_at_each_step_of_an_installation(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     policy = oarlock.SnapshotPolicy(trailing_entries=0)
     a, b, c = await cluster.start_three(Bank, snapshots=policy)
@@ -168,11 +169,11 @@ async def test_a_crash_at_each_step_of_an_installation(
     for each in (a, b):  # They then forget the entries that their snapshots cover.
         await each.close()
     monkeypatch.setattr(CheckedMachine, "_read_same_code", lambda _: SameCode())
-    a, b = [await cluster.start(Bank, name, "abc", snapshots=policy) for name in "ab"]
+    a, b = [await cluster.launch_one(Bank, name, "abc", snapshots=policy) for name in "ab"]
     crashes = Crashes(tmp_path / "c", tmp_path / "images")
     earlier = shutil.copytree(tmp_path / "c/sqlite", tmp_path / "earlier")
     with crashes.watching():
-        c = await cluster.start(Bank, "c", "abc", snapshots=policy)
+        c = await cluster.launch_one(Bank, "c", "abc", snapshots=policy)
         await until(lambda: c._adapter.replaced_at >= covered)
     for each in (c, a, b):
         await close_without_snapshot(each)
@@ -183,7 +184,7 @@ async def test_a_crash_at_each_step_of_an_installation(
     seen = set()
     for image in [*crashes.images(), tmp_path / "c"]:
         payments = 1 + any(int(each.stem, 16) >= covered for each in image.glob("snapshots/*.snap"))
-        alone = await cluster.start(Bank, "c", "abc", data_dir=image)
+        alone = await cluster.launch_one(Bank, "c", "abc", data_dir=image)
         assert alone.peek(Bank.balances) == balances_after(payments), image
         await close_without_snapshot(alone)
         seen.add(payments)

@@ -8,7 +8,7 @@ import pytest
 from oarlock.library.consistency.checksum_messages import ChecksumRequest
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.sqlite.kept_copy import MARKER
-from tests.sqlite.cluster import Cluster
+from tests.harness.members import Members
 from tests.sqlite.members import Bank
 
 pytestmark = pytest.mark.slow
@@ -20,7 +20,7 @@ def is_kept(data_dir: Path) -> bool:
 
 @pytest.mark.parametrize("last_step", ["_sum_states", "run"])
 async def test_a_request_that_nothing_will_answer_leaves_no_connection_open(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last_step: str
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last_step: str
 ) -> None:
     async def end_with_request(check: ReplicaCheck) -> None:
         try:
@@ -32,7 +32,7 @@ async def test_a_request_that_nothing_will_answer_leaves_no_connection_open(
     step = getattr(ReplicaCheck, last_step)
     monkeypatch.setattr(ReplicaCheck, last_step, end_with_request)
     monkeypatch.setattr(ReplicaCheck, "_request_if_due", lambda _: None)
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     await replica.close()
     assert is_kept(tmp_path / "a")

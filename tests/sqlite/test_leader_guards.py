@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from tests.harness.members import Members
 from tests.polling import until
 from tests.sqlite import test_long_commands
-from tests.sqlite.cluster import Cluster
 from tests.sqlite.test_leaders import runtime_of
 from tests.sqlite.test_long_commands import Shop, may_end, runs
 
@@ -14,8 +14,8 @@ pytestmark = pytest.mark.slow
 cluster = test_long_commands.cluster
 
 
-async def test_an_abandoned_batch_is_not_logged(cluster: Cluster) -> None:
-    replica = await cluster.start(Shop)
+async def test_an_abandoned_batch_is_not_logged(cluster: Members) -> None:
+    replica = await cluster.launch_one(Shop)
     runtime = runtime_of(replica)
     calling = asyncio.ensure_future(replica.submit(Shop.hang, "slow"))
     await until(lambda: runtime.sequencer._slow and runs)
@@ -27,8 +27,8 @@ async def test_an_abandoned_batch_is_not_logged(cluster: Cluster) -> None:
     assert (runs, await replica.query(Shop.notes)) == (["slow", "slow"], ["slow"])
 
 
-async def test_a_leader_in_doubt_runs_no_command(cluster: Cluster) -> None:
-    replica = await cluster.start(Shop)
+async def test_a_leader_in_doubt_runs_no_command(cluster: Members) -> None:
+    replica = await cluster.launch_one(Shop)
     await replica.submit(Shop.order, "before")
     runtime = runtime_of(replica)
     may_end.set()

@@ -18,8 +18,9 @@ from oarlock.machine.execution.on_leader import executor
 from oarlock.machine.levels import Since
 from oarlock.raft import transfer
 from oarlock.runtime import gathering
+from tests.harness.members import Members
 from tests.polling import PATIENCE, until, until_started
-from tests.sqlite.cluster import Cluster, close_without_snapshot
+from tests.sqlite.cluster import close_without_snapshot
 from tests.sqlite.members import Bank, IndexedBank
 
 pytestmark = pytest.mark.slow
@@ -74,7 +75,7 @@ class IndexedTill(DearTill, IndexedBank, version=2):
 
 
 @pytest.fixture(autouse=True)
-def _fresh(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _fresh(cluster: Members, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     runs.clear()
     may_end.clear()
@@ -94,7 +95,7 @@ async def by_role(replicas: list[Any]) -> list[Any]:
     return sorted(replicas, key=lambda each: not each.is_leader)
 
 
-async def test_an_edit_takes_no_answer_back_and_no_command_runs_again(cluster: Cluster, caplog: Any) -> None:
+async def test_an_edit_takes_no_answer_back_and_no_command_runs_again(cluster: Members, caplog: Any) -> None:
     replicas = await cluster.start_three(Till)
     receipts = [await each.submit(Till.pay) for each in replicas]
     await asyncio.gather(*map(close_without_snapshot, replicas))
@@ -105,7 +106,7 @@ async def test_an_edit_takes_no_answer_back_and_no_command_runs_again(cluster: C
     assert not any(word in caplog.text for word in ("deterministic", "has changed", "uuid"))
 
 
-async def test_exceptions_and_large_results_reach_a_follower(cluster: Cluster) -> None:
+async def test_exceptions_and_large_results_reach_a_follower(cluster: Members) -> None:
     leader, follower, _ = await by_role(await cluster.start_three(Till))
     for each in (leader, follower):
         with pytest.raises(oarlock.CommandFailed, match="Overdrawn: too little") as raised:
@@ -116,7 +117,7 @@ async def test_exceptions_and_large_results_reach_a_follower(cluster: Cluster) -
     assert await follower.submit(Till.sql, "select 1", 5 << 20) == bytes(5 << 20)
 
 
-async def test_only_renewals_pass_a_slow_command_which_nobody_sees(cluster: Cluster) -> None:
+async def test_only_renewals_pass_a_slow_command_which_nobody_sees(cluster: Members) -> None:
     leader, follower, other = await by_role(await cluster.start_three(Till, election_timeout=1.0))
     runtime, locks = runtime_of(leader), other._adapter.extensions.locks
     async with follower.lock("held", ttl=6):
@@ -142,7 +143,7 @@ async def test_only_renewals_pass_a_slow_command_which_nobody_sees(cluster: Clus
 @pytest.mark.parametrize(("fails", "has_room"), [(False, False), (False, True), (True, True)])
 @pytest.mark.parametrize("options", [{}, {"build": "one"}], ids=["plain", "build"])
 async def test_a_retry_behind_a_slow_command_gets_the_outcome_of_its_first_attempt(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, options: dict[str, str], fails: bool, has_room: bool
+    cluster: Members, monkeypatch: pytest.MonkeyPatch, options: dict[str, str], fails: bool, has_room: bool
 ) -> None:
     monkeypatch.setattr(executor, "BATCH_SECONDS", 0.0)
     leader, follower, other = await by_role(await cluster.start_three(Till, election_timeout=1.0, **options))
@@ -177,7 +178,7 @@ async def test_a_retry_behind_a_slow_command_gets_the_outcome_of_its_first_attem
 
 @pytest.mark.parametrize(("late", "seconds", "held"), [(2, 3600, 6), (2, 0.2, 8), (4, 3600, 10)])
 async def test_only_a_few_late_calls_wait_for_the_batch_of_their_follower_and_not_for_long(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, late: int, seconds: float, held: int
+    cluster: Members, monkeypatch: pytest.MonkeyPatch, late: int, seconds: float, held: int
 ) -> None:
     leader, follower, _ = await by_role(await cluster.start_three(Till, election_timeout=1.0))
     await follower.submit(Till.sql, "select 1")
@@ -194,7 +195,7 @@ async def test_only_a_few_late_calls_wait_for_the_batch_of_their_follower_and_no
 
 
 async def test_a_late_renewal_does_not_wait_for_the_batch_of_its_follower(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, follower, _ = await by_role(await cluster.start_three(Till, election_timeout=1.0))
     monkeypatch.setattr(gathering, "_STRAGGLER_SECONDS_MAX", 3600)
@@ -208,7 +209,7 @@ async def test_a_late_renewal_does_not_wait_for_the_batch_of_its_follower(
         await calls
 
 
-async def test_a_renewal_that_is_sent_between_slow_commands_is_answered_before_them(cluster: Cluster) -> None:
+async def test_a_renewal_that_is_sent_between_slow_commands_is_answered_before_them(cluster: Members) -> None:
     _, follower, _ = await by_role(await cluster.start_three(Till, election_timeout=1.0))
     async with follower.lock("held", ttl=3600) as lock:
         calls = follower.submit(Till.pay, True), lock._renew(lock._handle), follower.submit(Till.pay)
@@ -221,7 +222,7 @@ async def test_a_renewal_that_is_sent_between_slow_commands_is_answered_before_t
 
 @pytest.mark.parametrize("succeeds", [True, False])
 async def test_held_calls_take_effect_once_across_a_transfer(
-    cluster: Cluster, succeeds: bool, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, succeeds: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader, follower, _ = await by_role(await cluster.start_three(Till))
     runtime = runtime_of(leader)
@@ -236,8 +237,8 @@ async def test_held_calls_take_effect_once_across_a_transfer(
     assert (len(runs) > 3) == (not leader.is_leader)
 
 
-async def test_held_calls_count_against_the_limit_of_uncommitted_bytes(cluster: Cluster) -> None:
-    replica = await cluster.start(Till)
+async def test_held_calls_count_against_the_limit_of_uncommitted_bytes(cluster: Members) -> None:
+    replica = await cluster.launch_one(Till)
     paying = asyncio.ensure_future(replica.submit(Till.pay, True))
     await until(lambda: runs)
     raft = runtime_of(replica).raft
@@ -247,14 +248,14 @@ async def test_held_calls_count_against_the_limit_of_uncommitted_bytes(cluster: 
     assert [await paying] == runs
 
 
-async def test_a_switch_copies_nothing_and_the_leader_has_the_build_in_force(cluster: Cluster) -> None:
-    old = await cluster.start(Till, "a", "abc", build="old", priority=9)
-    others = [await cluster.start(Till, name, "abc", build="old") for name in "bc"]
+async def test_a_switch_copies_nothing_and_the_leader_has_the_build_in_force(cluster: Members) -> None:
+    old = await cluster.launch_one(Till, "a", "abc", build="old", priority=9)
+    others = [await cluster.launch_one(Till, name, "abc", build="old") for name in "bc"]
     receipts = [await old.submit(Till.pay)]
     await until(lambda: old.is_leader)
     for place, name in enumerate("bc"):
         await close_without_snapshot(others[place])
-        others[place] = await cluster.start(IndexedTill, name, "abc", build="new")
+        others[place] = await cluster.launch_one(IndexedTill, name, "abc", build="new")
         receipts.append(await others[place].submit(Till.pay))
     await until(lambda: old.status().machine.version == 2)
     receipts.append(await old.submit(Till.pay))
@@ -267,7 +268,7 @@ async def test_a_switch_copies_nothing_and_the_leader_has_the_build_in_force(clu
     assert await old.snapshot()
 
 
-async def test_a_failed_upgrade_without_a_build_leaves_the_members_healthy(cluster: Cluster) -> None:
+async def test_a_failed_upgrade_without_a_build_leaves_the_members_healthy(cluster: Members) -> None:
     class Unique(Till, version=2):
         @oarlock.upgrade(to=2)
         def index(self) -> None:
@@ -284,7 +285,7 @@ async def test_a_failed_upgrade_without_a_build_leaves_the_members_healthy(clust
 
 
 async def test_a_member_whose_statement_differs_is_quarantined_and_repaired(
-    cluster: Cluster, tmp_path: Any
+    cluster: Members, tmp_path: Any
 ) -> None:
     leader, wrong, _ = await by_role(await cluster.start_three(Till))
     await wrong.submit(Till.pay)
@@ -296,7 +297,7 @@ async def test_a_member_whose_statement_differs_is_quarantined_and_repaired(
 
 @pytest.mark.parametrize("build", [None, "one"])
 async def test_an_existing_cluster_converts_by_itself_once_all_are_up_with_equal_checksums(
-    cluster: Cluster, build: str | None, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, build: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(features, "LEVEL", Since.BUILDS)
     replicas = await cluster.start_three(Till, build=build, auto_upgrade=False)
@@ -311,7 +312,7 @@ async def test_an_existing_cluster_converts_by_itself_once_all_are_up_with_equal
     assert "It converts by itself" in "".join(follower.status().machine.warnings)
     leader._adapter.backend.store.copy.writer.run("update accounts set cents = 7 where name = 'eve'")
     await follower.submit(Bank.transfer, "ann", "bob", 1)
-    replicas = [leader, follower, await cluster.start(Till, absent.name, "abc", build=build)]
+    replicas = [leader, follower, await cluster.launch_one(Till, absent.name, "abc", build=build)]
     await until(lambda: follower.status().machine.level == Since.STATEMENTS)
     assert leader.peek(Bank.balances)["eve"] == 1000
     await follower.submit(Till.sql, "update audit set note = random()")
@@ -320,7 +321,7 @@ async def test_an_existing_cluster_converts_by_itself_once_all_are_up_with_equal
 
 
 async def test_a_new_cluster_logs_its_schema_and_its_upgrades_before_any_call(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Seeded(Till, version=2):
         schema = Till.schema + "insert into audit values (1, 'ann', 'bob', 0, hex(randomblob(8)))"
@@ -342,7 +343,7 @@ async def test_a_new_cluster_logs_its_schema_and_its_upgrades_before_any_call(
         await log_level(features)
 
     monkeypatch.setattr(Features, "_log_level", log_level_later)
-    replicas = [await cluster.start(Seeded, name, "abc") for name in "abc"]
+    replicas = [await cluster.launch_one(Seeded, name, "abc") for name in "abc"]
     first, *others = await asyncio.gather(*(each.query(Till.receipts) for each in replicas))
     assert (len(first), others) == (2, [first, first])
 
@@ -361,7 +362,7 @@ def with_defaults(name: str, fields: list[Any]) -> Any:
     ],
 )
 async def test_a_result_that_the_callers_class_cannot_read_undoes_the_command(
-    cluster: Cluster, kind: Any, fields: str, is_readable: bool
+    cluster: Members, kind: Any, fields: str, is_readable: bool
 ) -> None:
     def splitter(names: str) -> Any:
         def split(self: Any) -> Any:
@@ -372,7 +373,10 @@ async def test_a_result_that_the_callers_class_cannot_read_undoes_the_command(
         return type("Splitter", (Till,), {"split": oarlock.command(split)})
 
     old, new = splitter("fee rest"), splitter(fields)
-    leader, follower = await cluster.start(old, "a", "ab", priority=9), await cluster.start(new, "b", "ab")
+    leader, follower = (
+        await cluster.launch_one(old, "a", "ab", priority=9),
+        await cluster.launch_one(new, "b", "ab"),
+    )
     await until_started([leader, follower])
     await until(lambda: leader.is_leader)
     assert (await leader.submit(old.split)).rest == 9

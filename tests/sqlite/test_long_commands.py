@@ -6,7 +6,7 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -24,12 +24,14 @@ from oarlock.monitoring.metrics import member_metrics
 from oarlock.monitoring.pages import StatusPages
 from oarlock.runtime import command_watch, sequencer
 from oarlock.sqlite.drafts import Draft
+from tests.harness.members import Members
 from tests.polling import PATIENCE, until
-from tests.sqlite.cluster import Cluster, close_without_snapshot
+from tests.sqlite.cluster import close_without_snapshot
 from tests.sqlite.test_interrupter import SLOW_SEARCH, needs_gil
 from tests.sqlite.test_leaders import by_role, runtime_of
 
-pytestmark = pytest.mark.slow
+# Virtual time stands still while a command computes.
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
 LIMITS = oarlock.RuntimeLimits(command_timeout=0.2)
 CYCLE = "with recursive up (id) as (select 1 union all select id from up) select count(*) from up"
@@ -98,12 +100,12 @@ class MigratedShop(Shop, version=2):
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Members]:
     monkeypatch.setattr(command_watch, "INTERRUPT_SECONDS", 0.2)
     runs.clear()
     may_end.clear()
-    async with AsyncExitStack() as stack:
-        yield Cluster(tmp_path, stack)
+    async with Members.at(tmp_path) as cluster:
+        yield cluster
         may_end.set()
 
 
@@ -119,9 +121,9 @@ async def until_it_has_run_for(replica: Any, seconds: float) -> None:
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("how", ["sql", "search", PYTHON, FINALIZER])
 async def test_a_command_that_keeps_others_waiting_is_undone_and_its_batch_goes_on(
-    cluster: Cluster, how: str
+    cluster: Members, how: str
 ) -> None:
-    replica = await cluster.start(Shop, limits=LIMITS)
+    replica = await cluster.launch_one(Shop, limits=LIMITS)
     await replica.wait_for_leader()
     calls = (Shop.order, "before"), (Shop.hang, how), (Shop.order, "after")
     before, failure, after = await asyncio.gather(
@@ -135,9 +137,9 @@ async def test_a_command_that_keeps_others_waiting_is_undone_and_its_batch_goes_
 
 @needs_gil
 async def test_a_replay_does_not_run_a_command_again_that_the_limit_has_ended(
-    cluster: Cluster, tmp_path: Path
+    cluster: Members, tmp_path: Path
 ) -> None:
-    replica = await cluster.start(Shop, limits=LIMITS)
+    replica = await cluster.launch_one(Shop, limits=LIMITS)
     await replica.wait_for_leader()
     calls = (Shop.hang, "python"), (Shop.order, "after")
     await asyncio.gather(*(replica.submit(*each) for each in calls), return_exceptions=True)
@@ -148,8 +150,8 @@ async def test_a_replay_does_not_run_a_command_again_that_the_limit_has_ended(
 
 
 @needs_gil
-async def test_the_limit_ends_the_validation_of_an_argument(cluster: Cluster) -> None:
-    replica = await cluster.start(Shop, limits=LIMITS)
+async def test_the_limit_ends_the_validation_of_an_argument(cluster: Members) -> None:
+    replica = await cluster.launch_one(Shop, limits=LIMITS)
     await replica.wait_for_leader()
     calls = (Shop.validated, SlowToValidate("endless")), (Shop.order, "after")
     failure, after = await asyncio.gather(*(replica.submit(*each) for each in calls), return_exceptions=True)
@@ -158,13 +160,13 @@ async def test_the_limit_ends_the_validation_of_an_argument(cluster: Cluster) ->
 
 
 async def test_a_slow_step_between_commands_is_not_blamed_on_one(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    cluster: Members, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def roll_back_slowly(draft: Draft, *exception: object) -> None:
         assert may_end.wait(PATIENCE)
         roll_back(draft, *exception)
 
-    replica, roll_back = await cluster.start(Shop), Draft.__exit__
+    replica, roll_back = await cluster.launch_one(Shop), Draft.__exit__
     await replica.wait_for_leader()
     monkeypatch.setattr(command_watch, "WARNING_SECONDS", 0.05)
     monkeypatch.setattr(Draft, "__exit__", roll_back_slowly)
@@ -174,8 +176,8 @@ async def test_a_slow_step_between_commands_is_not_blamed_on_one(
     await ordering
 
 
-async def test_a_command_for_which_only_its_own_caller_waits_has_no_limit(cluster: Cluster) -> None:
-    replica = await cluster.start(Shop, limits=LIMITS)
+async def test_a_command_for_which_only_its_own_caller_waits_has_no_limit(cluster: Members) -> None:
+    replica = await cluster.launch_one(Shop, limits=LIMITS)
     session = await replica.session()
     session._request_timeout = 2.2  # This is enough for a retry.
     with pytest.raises(oarlock.RequestTimeout):
@@ -190,10 +192,10 @@ async def test_a_command_for_which_only_its_own_caller_waits_has_no_limit(cluste
 @pytest.mark.parametrize("waiter", ["query", "renewal", "command"])
 @needs_gil
 async def test_the_limit_counts_for_whoever_waits_behind_renewals_that_the_leader_cannot_apply(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, waiter: str
+    cluster: Members, monkeypatch: pytest.MonkeyPatch, waiter: str
 ) -> None:
     monkeypatch.setattr(sequencer, "_KEEPALIVE_SECONDS", 0.01)
-    replica = await cluster.start(Shop, limits=LIMITS, serve=cluster.urls["clients"])
+    replica = await cluster.launch_one(Shop, limits=LIMITS, serve=cluster.url("clients"))
     runtime = runtime_of(replica)
     async with await replica.session(timeout=3600) as session:
         runtime.pace.window = 1.0  # That is its size after slow commands.
@@ -219,13 +221,13 @@ async def test_the_limit_counts_for_whoever_waits_behind_renewals_that_the_leade
 @pytest.mark.usefixtures("gives_up_soon")
 @needs_gil
 async def test_a_pause_of_the_process_does_not_use_up_the_time_in_which_a_command_has_to_end(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def end_and_pause(watch: command_watch.CommandWatch) -> None:
         end(watch)
         watch._clock = lambda: clock() + 60.0
 
-    replica, end = await cluster.start(Shop, limits=LIMITS), command_watch.CommandWatch.end
+    replica, end = await cluster.launch_one(Shop, limits=LIMITS), command_watch.CommandWatch.end
     await replica.wait_for_leader()
     clock = runtime_of(replica)._clock
     monkeypatch.setattr(command_watch.CommandWatch, "end", end_and_pause)
@@ -246,7 +248,7 @@ def test_the_exception_is_not_delayed_by_a_command_that_keeps_the_gil_for_long()
 
 
 async def test_the_leader_renews_the_sessions_that_wait_for_a_long_command(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sequencer, "_KEEPALIVE_SECONDS", 0.1)
     _, follower, _ = await by_role(await cluster.start_three(Shop, election_timeout=1.0))
@@ -261,7 +263,7 @@ async def test_the_leader_renews_the_sessions_that_wait_for_a_long_command(
 
 
 @pytest.mark.usefixtures("gives_up_soon")
-async def test_a_command_that_cannot_be_interrupted_stops_only_one_member(cluster: Cluster) -> None:
+async def test_a_command_that_cannot_be_interrupted_stops_only_one_member(cluster: Members) -> None:
     leader, follower, other = await by_role(
         await cluster.start_three(Shop, limits=LIMITS, election_timeout=1.0)
     )
@@ -272,7 +274,7 @@ async def test_a_command_that_cannot_be_interrupted_stops_only_one_member(cluste
         await hanging
     assert "hang cannot be interrupted" in str(await leader.failed)
     await leader.close()
-    again = await cluster.start(Shop, leader.status().name, "abc")
+    again = await cluster.launch_one(Shop, leader.status().name, "abc")
     may_end.set()  # The thread that was left behind must not touch the new member's files.
     await again.submit(Shop.order, "restarted")
     assert (await again.query(Shop.notes), runs) == (["after", "restarted"], ["socket"])
@@ -280,10 +282,10 @@ async def test_a_command_that_cannot_be_interrupted_stops_only_one_member(cluste
 
 @pytest.mark.usefixtures("gives_up_soon")
 async def test_without_the_gil_a_statement_is_interrupted_but_a_loop_stops_the_member(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "_is_gil_enabled", lambda: False)
-    replica = await cluster.start(Shop, limits=LIMITS)
+    replica = await cluster.launch_one(Shop, limits=LIMITS)
     await replica.wait_for_leader()
     for how in ("sql", "python"):
         calls = (Shop.hang, how), (Shop.order, f"after {how}")
@@ -291,7 +293,7 @@ async def test_without_the_gil_a_statement_is_interrupted_but_a_loop_stops_the_m
     await until(replica.failed.done)
     assert "hang cannot be interrupted without the GIL" in str(await replica.failed)
     await replica.close()
-    again = await cluster.start(Shop)
+    again = await cluster.launch_one(Shop)
     assert (await again.query(Shop.notes), runs) == (["after sql"], ["sql", "python"])
 
 
@@ -299,7 +301,7 @@ async def test_without_the_gil_a_statement_is_interrupted_but_a_loop_stops_the_m
 @pytest.mark.parametrize("limits", [LIMITS, oarlock.RuntimeLimits()])
 @needs_gil
 async def test_a_deposed_leader_interrupts_its_command_whatever_the_limit(
-    cluster: Cluster, limits: Any
+    cluster: Members, limits: Any
 ) -> None:
     leader, *_ = await by_role(await cluster.start_three(Shop, limits=limits, election_timeout=1.0))
     with pytest.raises(oarlock.RequestTimeout):
@@ -312,8 +314,8 @@ async def test_a_deposed_leader_interrupts_its_command_whatever_the_limit(
 
 @pytest.mark.usefixtures("gives_up_soon")
 @pytest.mark.parametrize("how", ["sql", "search", "python", "socket"])
-async def test_a_stop_does_not_wait_for_the_limit(cluster: Cluster, how: str) -> None:
-    replica = await cluster.start(Shop)
+async def test_a_stop_does_not_wait_for_the_limit(cluster: Members, how: str) -> None:
+    replica = await cluster.launch_one(Shop)
     await replica.submit(Shop.order, "before")
     hanging = asyncio.ensure_future(replica.submit(Shop.hang, how))
     await until(lambda: runs)
@@ -321,14 +323,14 @@ async def test_a_stop_does_not_wait_for_the_limit(cluster: Cluster, how: str) ->
         await replica.close()
     with pytest.raises(oarlock.Stopped):
         await hanging
-    assert await (await cluster.start(Shop)).query(Shop.notes) == ["before"]
+    assert await (await cluster.launch_one(Shop)).query(Shop.notes) == ["before"]
 
 
 async def test_probes_doctor_and_metrics_name_a_long_command(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sequencer, "UNHEALTHY_SECONDS", 0.1)
-    replica = await cluster.start(Shop)
+    replica = await cluster.launch_one(Shop)
     hanging = asyncio.ensure_future(replica.submit(Shop.hang, "socket"))
     await until(lambda: "the command hang has run" in replica.health().reason)
     pages, status = StatusPages(runtime_of(replica), {}), replica.status()
@@ -343,12 +345,12 @@ async def test_probes_doctor_and_metrics_name_a_long_command(
 
 @pytest.mark.parametrize(("build", "rehearsals"), [(None, 1), (False, 0)])
 async def test_an_upgrade_has_no_limit_and_waiting_callers_hear_of_it(
-    cluster: Cluster, build: bool | None, rehearsals: int
+    cluster: Members, build: bool | None, rehearsals: int
 ) -> None:
-    old = await cluster.start(Shop, build=build)
+    old = await cluster.launch_one(Shop, build=build)
     await old.wait_for_leader()
     await old.close()
-    replica = await cluster.start(MigratedShop, limits=LIMITS, build=build)
+    replica = await cluster.launch_one(MigratedShop, limits=LIMITS, build=build)
     await until(lambda: runs)
     with pytest.raises(oarlock.RequestTimeout, match="a migration is running"):
         await replica.within(1.0).submit(Shop.order, "during")
@@ -359,7 +361,7 @@ async def test_an_upgrade_has_no_limit_and_waiting_callers_hear_of_it(
 
 @pytest.mark.parametrize("how", ["sql", "search", PYTHON])
 async def test_a_stop_ends_the_rehearsal_of_an_upgrade_which_has_not_failed(
-    cluster: Cluster, how: str, caplog: pytest.LogCaptureFixture
+    cluster: Members, how: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     class EndlessShop(Shop, version=2):
         @oarlock.upgrade(to=2)
@@ -367,16 +369,16 @@ async def test_a_stop_ends_the_rehearsal_of_an_upgrade_which_has_not_failed(
             self.db.execute("create table prices (cents)")
             self.hang(how)
 
-    old = await cluster.start(Shop, build="old")
+    old = await cluster.launch_one(Shop, build="old")
     await old.submit(Shop.order, "before")
     await old.close()
-    new = await cluster.start(EndlessShop, build="new")
+    new = await cluster.launch_one(EndlessShop, build="new")
     await until(lambda: runs)
     assert new._access._components.machine.tracker.is_rehearsing
     async with asyncio.timeout(PATIENCE):
         await new.close()
     assert [each.message for each in caplog.records if each.levelno >= logging.ERROR] == []
-    assert await (await cluster.start(Shop, build="old")).query(Shop.notes) == ["before"]
+    assert await (await cluster.launch_one(Shop, build="old")).query(Shop.notes) == ["before"]
 
 
 def test_the_limit_has_to_be_positive() -> None:

@@ -7,8 +7,8 @@ import pytest
 
 import oarlock
 from oarlock.library.versions.peer_code import PeerCode
+from tests.harness.members import Members
 from tests.polling import until, until_started
-from tests.sqlite.cluster import Cluster
 
 
 class Old(oarlock.SqliteMachine):
@@ -49,12 +49,12 @@ class New(oarlock.SqliteMachine, version=2):
 
 @pytest.mark.slow
 async def test_the_leader_refuses_only_the_arguments_that_it_would_misread(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The caller's member may have checked a call before the leader was restarted.
     monkeypatch.setattr(PeerCode, "check", lambda peers, call: call)
-    leader = await cluster.start(New, "a", "ab", priority=9, build=False)
-    caller = await cluster.start(Old, "b", "ab", build=False)
+    leader = await cluster.launch_one(New, "a", "ab", priority=9, build=False)
+    caller = await cluster.launch_one(Old, "b", "ab", build=False)
     await until_started([leader, caller])
 
     async def outcome_of(*call: Any) -> Any:

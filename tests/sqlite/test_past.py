@@ -24,8 +24,9 @@ from oarlock.storage import RealFiles
 from oarlock.storage.archive import archived_files
 from oarlock.storage.files import DiskUsage
 from oarlock.sync import Replica
+from tests.harness.members import Members
 from tests.polling import PATIENCE, until
-from tests.sqlite.cluster import Cluster, close_without_snapshot
+from tests.sqlite.cluster import close_without_snapshot
 from tests.sqlite.members import Bank, IndexedBank
 
 pytestmark = pytest.mark.slow
@@ -147,11 +148,11 @@ def test_earlier_states_and_backups_need_no_commands(data: Path, tmp_path: Path)
 
 
 async def test_restarts_do_not_displace_the_snapshot_from_before_a_mistake(
-    cluster: Cluster, tmp_path: Path
+    cluster: Members, tmp_path: Path
 ) -> None:
     async def start() -> Any:
         # The budget has room for two of these databases.
-        return await cluster.start(Diary, snapshots=oarlock.SnapshotPolicy(archive_bytes=5 << 20))
+        return await cluster.launch_one(Diary, snapshots=oarlock.SnapshotPolicy(archive_bytes=5 << 20))
 
     replica = await start()
     await replica.upgrade()
@@ -175,11 +176,11 @@ async def test_restarts_do_not_displace_the_snapshot_from_before_a_mistake(
     ("budget", "ending"), [(0, "snapshot"), (3 << 20, "long log"), (1 << 30, "snapshot")]
 )
 async def test_stops_keep_the_way_back_of_a_large_database_until_the_next_snapshot(
-    cluster: Cluster, tmp_path: Path, budget: int, ending: str
+    cluster: Members, tmp_path: Path, budget: int, ending: str
 ) -> None:
     async def start() -> Any:
         policy = oarlock.SnapshotPolicy(archive_bytes=budget, trailing_entries=0)
-        return await cluster.start(Diary, snapshots=policy)
+        return await cluster.launch_one(Diary, snapshots=policy)
 
     def archived() -> list[tuple[int, bool]]:
         # On a slow machine, the member has had time for an earlier snapshot, which the archive may keep.
@@ -215,9 +216,9 @@ async def test_stops_keep_the_way_back_of_a_large_database_until_the_next_snapsh
     await until(lambda: len([*(tmp_path / "a" / "wal").glob("*.log")]) == 1)
 
 
-async def start_large(cluster: Cluster) -> tuple[Any, int]:
+async def start_large(cluster: Members) -> tuple[Any, int]:
     """Return a member whose next stop holds a snapshot, and the index of that snapshot."""
-    replica = await cluster.start(Diary)
+    replica = await cluster.launch_one(Diary)
     await replica.upgrade()
     await replica.submit(Diary.fill, 8_000_000)
     base = await replica.snapshot()
@@ -230,7 +231,7 @@ def held_in(data_dir: Path) -> list[int]:
 
 
 async def test_a_stop_holds_a_snapshot_that_a_follower_has_just_fetched(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     replica, base = await start_large(cluster)
@@ -240,7 +241,7 @@ async def test_a_stop_holds_a_snapshot_that_a_follower_has_just_fetched(
 
 
 async def test_a_held_snapshot_makes_way_for_the_checksums(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def space(_: RealFiles, path: Path) -> DiskUsage:
         return DiskUsage(1 << 30, 12_000_000 if held_in(tmp_path / "a") else 1 << 29)
@@ -249,7 +250,7 @@ async def test_a_held_snapshot_makes_way_for_the_checksums(
     replica, base = await start_large(cluster)
     await replica.close()
     assert held_in(tmp_path / "a") == [base]
-    replica = await cluster.start(Diary)
+    replica = await cluster.launch_one(Diary)
     monkeypatch.setattr(RealFiles, "space", space)
     await replica.submit(Diary.pay, 1)
     await until(lambda: not held_in(tmp_path / "a"))
@@ -268,14 +269,14 @@ def test_the_list_has_the_outcomes_of_the_leader(data: Path, machine: str | None
 
 
 async def test_the_members_own_code_never_fails(
-    cluster: Cluster, tmp_path: Path, caplog: Any, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, caplog: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Configured(Bank):
         @oarlock.command
         def setting(self) -> int:
             return days_since()
 
-    replica = await cluster.start(Configured)
+    replica = await cluster.launch_one(Configured)
     await replica.submit(Configured.setting)
     await close_without_snapshot(replica)
     monkeypatch.setenv("DAYS_SINCE", "2")
@@ -284,10 +285,10 @@ async def test_the_members_own_code_never_fails(
 
 
 async def test_an_upgrade_without_statements_needs_its_class(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(features, "LEVEL", Since.BUILDS)
-    replica = await cluster.start(IndexedBank)
+    replica = await cluster.launch_one(IndexedBank)
     await replica.submit(Bank.transfer, "ann", "bob", 1)
     index = replica.status().applied_index
     await close_without_snapshot(replica)

@@ -8,14 +8,14 @@ import pytest
 
 import oarlock
 from oarlock.runtime.applier import Applier
+from tests.harness.members import Members
 from tests.polling import PATIENCE, until
-from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Bank
 
 
 @pytest.mark.slow
 async def test_a_repair_waits_for_the_slow_command_of_a_former_leader(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running: list[Any] = []
     may_end, resume = threading.Event(), Applier._resume

@@ -21,17 +21,18 @@ from oarlock.library.member import snapshot_timing
 from oarlock.library.past.past import Past
 from oarlock.storage.files import DiskUsage, RealFiles
 from tests.crash_images import copy_running
+from tests.harness.members import Members
 from tests.platforms import not_on_windows
 from tests.polling import PATIENCE, until
 from tests.settings import seed_or
-from tests.sqlite.cluster import Cluster, close_without_snapshot
+from tests.sqlite.cluster import close_without_snapshot
 from tests.sqlite.members import Bank, IndexedBank, Script
 from tests.test_docs import ROOT
 
 pytestmark = pytest.mark.slow
 
 
-async def test_a_follower_merges_batches_only_while_nobody_watches_it(cluster: Cluster) -> None:
+async def test_a_follower_merges_batches_only_while_nobody_watches_it(cluster: Members) -> None:
     replicas = await cluster.start_three(Bank)
     follower, writer, *_ = sorted(replicas, key=lambda each: each.is_leader)
     runtime = follower._access.running()
@@ -46,10 +47,10 @@ async def test_a_follower_merges_batches_only_while_nobody_watches_it(cluster: C
     assert await changed == 1
 
 
-async def test_clients_have_sessions_locks_watches_and_commands(cluster: Cluster, caplog: Any) -> None:
-    replica = await cluster.start(Bank, serve=cluster.urls["clients"], data_dir=None)
+async def test_clients_have_sessions_locks_watches_and_commands(cluster: Members, caplog: Any) -> None:
+    replica = await cluster.launch_one(Bank, serve=cluster.url("clients"), data_dir=None)
     events = replica.commands()
-    async with oarlock.connect(Bank, cluster.urls["clients"], request_timeout=PATIENCE) as client:
+    async with oarlock.connect(Bank, cluster.url("clients"), request_timeout=PATIENCE) as client:
         watch = aiter(client.watch(Bank.last_id))
         assert await anext(watch) == 0
         with pytest.raises(oarlock.CommandFailed, match="IntegrityError: CHECK"):
@@ -66,9 +67,9 @@ async def test_clients_have_sessions_locks_watches_and_commands(cluster: Cluster
 
 
 async def test_a_past_state_is_shown_written_out_and_restored(
-    cluster: Cluster, tmp_path: Path, capsys: Any
+    cluster: Members, tmp_path: Path, capsys: Any
 ) -> None:
-    replica = await cluster.start(IndexedBank)
+    replica = await cluster.launch_one(IndexedBank)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     index = await replica.backup(tmp_path / "backup")
     await replica.submit(Bank.transfer, "ann", "eve", 995)
@@ -84,33 +85,33 @@ async def test_a_past_state_is_shown_written_out_and_restored(
     past.show_state(index)
     assert "accounts 3 audit 1" in " ".join(filter(str.isalnum, capsys.readouterr().out.split()))
     past.back_up(partial(write_backup, tmp_path / "past"), index)
-    oarlock.restore(tmp_path / "past", tmp_path / "b", name="b", initial_cluster={"b": cluster.urls["b"]})
-    restored = await cluster.start(IndexedBank, "b", "b")
+    oarlock.restore(tmp_path / "past", tmp_path / "b", name="b", initial_cluster={"b": cluster.url("b")})
+    restored = await cluster.launch_one(IndexedBank, "b", "b")
     assert await restored.query(Bank.balances) == {"ann": 995, "bob": 1005, "eve": 1000}
 
 
-async def test_a_start_with_an_edited_schema_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_start_with_an_edited_schema_is_refused(cluster: Members, tmp_path: Path) -> None:
     class Edited(Bank):
         schema = Bank.schema + "create index by_source on audit (source)"
 
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     await close_without_snapshot(replica)
     with pytest.raises(oarlock.IncompatibleCode, match="schema was edited"):
-        await cluster.start(Edited)
+        await cluster.launch_one(Edited)
     with pytest.raises(oarlock.IncompatibleCode, match="schema was edited"):
         oarlock.replay(Edited(), tmp_path / "a")
-    assert await (await cluster.start(Bank)).query(Bank.last_id) == 1
+    assert await (await cluster.launch_one(Bank)).query(Bank.last_id) == 1
 
 
-async def test_a_replay_that_another_sqlite_changes_is_refused(cluster: Cluster, monkeypatch: Any) -> None:
+async def test_a_replay_that_another_sqlite_changes_is_refused(cluster: Members, monkeypatch: Any) -> None:
     class Rounding(Script):
         @oarlock.command
         def store(self) -> None:
             self.db.execute("insert into notes values ('day', date(2460000))")
 
     monkeypatch.setattr("oarlock.library.member.snapshot_timing.PAUSE_SECONDS", PATIENCE)
-    replica = await cluster.start(Rounding)
+    replica = await cluster.launch_one(Rounding)
     await replica.submit(Rounding.store)
     check = replica._access._components.safeguards._check
     await until(lambda: not check._is_unrecorded)
@@ -118,11 +119,11 @@ async def test_a_replay_that_another_sqlite_changes_is_refused(cluster: Cluster,
     monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
     monkeypatch.setattr("oarlock.sqlite.volatile.VolatileFunctions._native", lambda *_: "another day")
     with pytest.raises(oarlock.IncompatibleCode, match=r"in notes.*SQLite has changed"):
-        await cluster.start(Rounding)
+        await cluster.launch_one(Rounding)
 
 
 async def test_an_earlier_state_names_the_sqlite_that_it_needs(
-    cluster: Cluster, tmp_path: Path, monkeypatch: Any, caplog: pytest.LogCaptureFixture
+    cluster: Members, tmp_path: Path, monkeypatch: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Rounding(Script):
         @oarlock.command
@@ -130,7 +131,7 @@ async def test_an_earlier_state_names_the_sqlite_that_it_needs(
             self.db.execute("insert into notes values (?, date(2460000))", (name,))
 
     monkeypatch.setattr("oarlock.library.member.snapshot_timing.PAUSE_SECONDS", PATIENCE)
-    replica = await cluster.start(Rounding)
+    replica = await cluster.launch_one(Rounding)
     for name in "ab":
         await replica.submit(Rounding.store, name)
     safeguards = replica._access._components.safeguards
@@ -149,7 +150,7 @@ async def test_an_earlier_state_names_the_sqlite_that_it_needs(
     assert advice in caplog.text
 
 
-async def test_the_member_runs_on_with_the_old_tables_during_a_migration(cluster: Cluster) -> None:
+async def test_the_member_runs_on_with_the_old_tables_during_a_migration(cluster: Members) -> None:
     has_begun, may_end = threading.Event(), threading.Event()
 
     class Slow(Bank, version=3):
@@ -162,7 +163,7 @@ async def test_the_member_runs_on_with_the_old_tables_during_a_migration(cluster
             has_begun.set()
             assert may_end.wait(PATIENCE)
 
-    replica = await cluster.start(Slow, auto_upgrade=False)
+    replica = await cluster.launch_one(Slow, auto_upgrade=False)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     upgrading = asyncio.ensure_future(replica.upgrade())
     await until(has_begun.is_set)
@@ -171,25 +172,25 @@ async def test_the_member_runs_on_with_the_old_tables_during_a_migration(cluster
     assert (seen, await upgrading, await replica.query(Bank.last_id)) == (1, 3, 2)
 
 
-async def test_a_failed_upgrade_changes_nothing_and_stops_nobody(cluster: Cluster) -> None:
+async def test_a_failed_upgrade_changes_nothing_and_stops_nobody(cluster: Members) -> None:
     class Faulty(Bank, version=2):
         @oarlock.upgrade(to=2)
         def add_index(self) -> None:
             self.db.execute("delete from audit")
             self.db.execute("create index by_source on audit (missing)")
 
-    replica = await cluster.start(Faulty, auto_upgrade=False)
+    replica = await cluster.launch_one(Faulty, auto_upgrade=False)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     with pytest.raises(oarlock.WrongVersion, match="no such column"):
         await replica.upgrade()
     assert await replica.submit(Bank.transfer, "ann", "bob", 5) == 2
     assert "no such column" in "".join(replica.status().machine.warnings)
     await replica.close()
-    corrected = await cluster.start(IndexedBank)
+    corrected = await cluster.launch_one(IndexedBank)
     assert (await corrected.upgrade(), await corrected.submit(Bank.transfer, "ann", "bob", 5)) == (2, 3)
 
 
-async def test_a_member_with_other_rows_is_repaired(cluster: Cluster, caplog: Any) -> None:
+async def test_a_member_with_other_rows_is_repaired(cluster: Members, caplog: Any) -> None:
     first, _, wrong = await cluster.start_three(Bank)
     await wrong.submit(Bank.transfer, "ann", "bob", 5)
     wrong._adapter.backend.transact(
@@ -202,7 +203,7 @@ async def test_a_member_with_other_rows_is_repaired(cluster: Cluster, caplog: An
     assert "in accounts" in caplog.text
 
 
-async def test_a_new_build_takes_the_tables_over_and_migrates_them(cluster: Cluster) -> None:
+async def test_a_new_build_takes_the_tables_over_and_migrates_them(cluster: Members) -> None:
     class Doubling(IndexedBank):
         @oarlock.command
         def transfer(self, source: str, target: str, cents: int, note: str = "", fails_at: int = 0) -> int:
@@ -210,7 +211,7 @@ async def test_a_new_build_takes_the_tables_over_and_migrates_them(cluster: Clus
 
     async def deploy(place: int) -> None:
         await replicas[place].close()
-        replicas[place] = await cluster.start(Doubling, "abc"[place], "abc", build="new")
+        replicas[place] = await cluster.launch_one(Doubling, "abc"[place], "abc", build="new")
         await replicas[place].wait_for_leader()
 
     replicas = await cluster.start_three(Bank, build="old")
@@ -227,14 +228,15 @@ async def test_a_new_build_takes_the_tables_over_and_migrates_them(cluster: Clus
         assert [(cents, version) for *_, cents, _, version in rows] == [(5, 1), (5, 1), (10, 2)]
 
 
+@pytest.mark.real_time  # Virtual time stands still while a thread works.
 async def test_a_starved_member_advises_a_process_of_its_own(
-    cluster: Cluster, caplog: Any, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, caplog: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def compute() -> None:
         while not is_done.is_set():
             sum(range(1000))
 
-    replica, is_done = await cluster.start(Script), threading.Event()
+    replica, is_done = await cluster.launch_one(Script), threading.Event()
     rows = """with n (i) as (select 1 union all select i + 1 from n limit 40000)
         select i from n where i % 1000 = 0"""
     await replica.submit(Script.run, [])
@@ -255,14 +257,14 @@ async def test_a_starved_member_advises_a_process_of_its_own(
 
 @pytest.mark.processes
 async def test_a_member_works_until_the_process_exits_and_leaves_no_files(
-    cluster: Cluster, tmp_path: Path
+    cluster: Members, tmp_path: Path
 ) -> None:
     program = f"""if True:
         import atexit
         from oarlock.sync import Replica
         from tests.sqlite.members import Bank
         atexit.register(lambda: print(replica.submit(Bank.transfer, "ann", "bob", 5)))
-        peers = "a={cluster.urls["a"]}"
+        peers = "a={cluster.url("a")}"
         replica = Replica(Bank(), name="a", data_dir=None, initial_cluster=peers, request_timeout=60)
         replica.start()
         (alone := Bank()).balances()
@@ -281,9 +283,9 @@ def test_a_bank_survives_kills_full_disks_and_a_migration(tmp_path: Path) -> Non
 
 
 async def test_a_member_replaces_a_deleted_snapshot_on_request_and_before_it_closes(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    replica = await cluster.start(Bank, build="one")
+    replica = await cluster.launch_one(Bank, build="one")
     await replica.submit(Bank.transfer, "ann", "bob", 1)
     await replica.snapshot()
     full = shutil.disk_usage(tmp_path)._replace(free=0)
@@ -297,11 +299,11 @@ async def test_a_member_replaces_a_deleted_snapshot_on_request_and_before_it_clo
                 await replica.snapshot()
         await step()
         assert [*(tmp_path / "a").glob("snapshots/*.snap")]
-    assert await (await cluster.start(Bank, build="two")).query(Bank.last_id) == 1
+    assert await (await cluster.launch_one(Bank, build="two")).query(Bank.last_id) == 1
 
 
 async def test_the_archive_only_makes_way_for_a_snapshot_that_then_fits(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def archived() -> int:
         return sum(each.stat().st_size for each in tmp_path.glob("a/archive/*"))
@@ -309,7 +311,7 @@ async def test_the_archive_only_makes_way_for_a_snapshot_that_then_fits(
     def usage(*_: object) -> DiskUsage:
         return DiskUsage(1 << 30, room - archived())
 
-    replica = await cluster.start(Script)
+    replica = await cluster.launch_one(Script)
     for sql in ("create table big (body)", "insert into big values (1)"):
         await replica.submit(Script.run, [sql])
         await replica.snapshot()
@@ -332,7 +334,7 @@ class CountingBank(Bank):
 
 
 async def test_two_members_with_new_code_recover_from_a_crash_without_the_third(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader may write no snapshot until its replay has ended, for which it needs the lagging member."""
     monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
@@ -349,7 +351,7 @@ async def test_two_members_with_new_code_recover_from_a_crash_without_the_third(
     shutil.copytree(tmp_path / "a/checksums", crashed / "checksums", dirs_exist_ok=True)
 
     members = await asyncio.gather(
-        cluster.start(CountingBank, "a", "abc", snapshots=policy, data_dir=crashed),
-        cluster.start(CountingBank, "b", "abc", snapshots=policy),
+        cluster.launch_one(CountingBank, "a", "abc", snapshots=policy, data_dir=crashed),
+        cluster.launch_one(CountingBank, "b", "abc", snapshots=policy),
     )
     assert [await each.query(Bank.last_id) for each in members] == [21, 21]

@@ -19,9 +19,10 @@ from oarlock.sqlite.keeper import SqliteKeeper
 from oarlock.sqlite.kept_copy import MARKER
 from oarlock.sqlite.store import Store
 from oarlock.storage import DiskSnapshots
+from tests.harness.members import Members
 from tests.platforms import not_on_windows
 from tests.polling import PATIENCE, until
-from tests.sqlite.cluster import Cluster, close_without_snapshot
+from tests.sqlite.cluster import close_without_snapshot
 from tests.sqlite.members import Bank, Script
 
 pytestmark = pytest.mark.slow
@@ -60,8 +61,8 @@ def kept(tmp_path: Path, name: str = "a") -> Path | None:
     return next((each.with_name("state.db") for each in tmp_path.glob(f"{name}/sqlite/*/{MARKER}")), None)
 
 
-async def stopped_bank(cluster: Cluster, note: str = "") -> None:
-    replica = await cluster.start(Bank)
+async def stopped_bank(cluster: Members, note: str = "") -> None:
+    replica = await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 5, note)
     await replica.close()
 
@@ -73,9 +74,9 @@ async def check_bank(replica: Any) -> None:
 
 @pytest.mark.usefixtures("no_checksums")
 async def test_a_restart_copies_nothing_and_runs_no_statement(
-    cluster: Cluster, tmp_path: Path, loads: list[object], monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, loads: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     for _ in range(5):
         await replica.submit(Bank.transfer, "ann", "bob", 1, "x" * 1_000_000)
     await replica.snapshot()
@@ -87,7 +88,7 @@ async def test_a_restart_copies_nothing_and_runs_no_statement(
     monkeypatch.setattr("oarlock.sqlite.writer.Writer.replay", None)
 
     for rebuilds in (0, 1):
-        replica = await cluster.start(Bank)
+        replica = await cluster.launch_one(Bank)
         assert kept(tmp_path) is None
         assert await replica.query(Bank.balances) == {"ann": 995, "bob": 1004, "eve": 1001}
         assert len(loads) == rebuilds
@@ -96,12 +97,12 @@ async def test_a_restart_copies_nothing_and_runs_no_statement(
 
 
 async def test_entries_without_statements_need_no_snapshot_and_are_not_lost(
-    cluster: Cluster, tmp_path: Path, loads: list[object]
+    cluster: Members, tmp_path: Path, loads: list[object]
 ) -> None:
     await stopped_bank(cluster)
     before, tokens = snapshots(tmp_path), []
     for _ in range(3):
-        replica = await cluster.start(Bank)
+        replica = await cluster.launch_one(Bank)
         async with replica.lock("books") as held:
             tokens.append(held.token)
         with pytest.raises(oarlock.CommandFailed):
@@ -148,24 +149,24 @@ CHANGES = {
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.usefixtures("no_checksums")
 async def test_a_changed_copy_is_rebuilt(
-    cluster: Cluster, tmp_path: Path, loads: list[object], change: str
+    cluster: Members, tmp_path: Path, loads: list[object], change: str
 ) -> None:
     await stopped_bank(cluster)
     CHANGES[change](kept(tmp_path))
-    await check_bank(await cluster.start(Bank))
+    await check_bank(await cluster.launch_one(Bank))
     assert len(loads) == 1
     assert len(os.listdir(tmp_path / "a/sqlite")) == len(["schema.sql", "the working copy"])
 
 
-async def test_the_copy_of_an_earlier_snapshot_is_rebuilt(cluster: Cluster, tmp_path: Path) -> None:
+async def test_the_copy_of_an_earlier_snapshot_is_rebuilt(cluster: Members, tmp_path: Path) -> None:
     await stopped_bank(cluster)
     earlier = shutil.copytree(tmp_path / "a/sqlite", tmp_path / "earlier")
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     await replica.close()
     shutil.rmtree(tmp_path / "a/sqlite")
     earlier.rename(tmp_path / "a/sqlite")
-    assert await (await cluster.start(Bank)).query(Bank.last_id) == 2
+    assert await (await cluster.launch_one(Bank)).query(Bank.last_id) == 2
     assert kept(tmp_path) is None
 
 
@@ -175,38 +176,38 @@ class SkippingBank(Bank, skip=["999:0badc0de"]):
 
 @pytest.mark.parametrize("cause", ["recovery", "skip", "another SQLite"])
 async def test_an_unusual_start_ignores_the_copy(
-    cluster: Cluster, tmp_path: Path, loads: list[object], monkeypatch: pytest.MonkeyPatch, cause: str
+    cluster: Members, tmp_path: Path, loads: list[object], monkeypatch: pytest.MonkeyPatch, cause: str
 ) -> None:
     await stopped_bank(cluster)
     if cause == "recovery":
         oarlock.recover(tmp_path / "a", force=True)
     elif cause == "another SQLite":
         monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
-    await check_bank(await cluster.start(SkippingBank if cause == "skip" else Bank))
+    await check_bank(await cluster.launch_one(SkippingBank if cause == "skip" else Bank))
     assert len(loads) == 1
 
 
-async def test_a_refused_start_leaves_the_copy(cluster: Cluster, loads: list[object]) -> None:
+async def test_a_refused_start_leaves_the_copy(cluster: Members, loads: list[object]) -> None:
     class Edited(Bank):
         schema = Bank.schema + "create index by_source on audit (source)"
 
     await stopped_bank(cluster)
     with pytest.raises(oarlock.IncompatibleCode):
-        await cluster.start(Edited)
-    await check_bank(await cluster.start(Bank))
+        await cluster.launch_one(Edited)
+    await check_bank(await cluster.launch_one(Bank))
     assert not loads
 
 
 @pytest.mark.parametrize("trouble", ["failure", "halt", "difference", "lost write", "no snapshot"])
 @pytest.mark.usefixtures("no_checksums")
 async def test_a_member_in_trouble_keeps_nothing(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: str
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: str
 ) -> None:
     def fail() -> None:
         raise OSError("a write was lost")
 
     await stopped_bank(cluster)
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     await check_bank(replica)
     runtime = replica._access.running()
     if trouble == "failure":
@@ -243,10 +244,10 @@ def flip_in_row(path: Path) -> None:
     flip(path, path.read_bytes().index(b"eve" + (1000).to_bytes(2)) + 4)
 
 
-async def test_a_copy_with_a_flipped_bit_is_rebuilt(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_copy_with_a_flipped_bit_is_rebuilt(cluster: Members, tmp_path: Path) -> None:
     await stopped_bank(cluster)
     flip_in_row(kept(tmp_path))
-    await check_bank(await cluster.start(Bank))
+    await check_bank(await cluster.launch_one(Bank))
 
 
 @pytest.fixture
@@ -267,11 +268,11 @@ def may_verify(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
 
 @pytest.mark.parametrize("first", ["check", "snapshot", "last snapshot", "idle stop"])
 async def test_a_flipped_bit_in_a_large_copy_does_not_outlast_the_next_start(
-    cluster: Cluster, tmp_path: Path, may_verify: threading.Event, first: str
+    cluster: Members, tmp_path: Path, may_verify: threading.Event, first: str
 ) -> None:
     await stopped_bank(cluster)
     flip_in_row(kept(tmp_path))
-    before, replica = snapshots(tmp_path), await cluster.start(Bank)
+    before, replica = snapshots(tmp_path), await cluster.launch_one(Bank)
     cents = 0 if first == "idle stop" else 1
     if cents:
         await replica.submit(Bank.transfer, "ann", "bob", cents)
@@ -285,15 +286,15 @@ async def test_a_flipped_bit_in_a_large_copy_does_not_outlast_the_next_start(
     await replica.close()
     may_verify.set()
     assert (snapshots(tmp_path), kept(tmp_path)) == (before, None)
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     assert await replica.query(Bank.balances) == {"ann": 995 - cents, "bob": 1005 + cents, "eve": 1000}
 
 
 async def test_commands_do_not_disturb_the_check_of_a_large_copy(
-    cluster: Cluster, tmp_path: Path, may_verify: threading.Event
+    cluster: Members, tmp_path: Path, may_verify: threading.Event
 ) -> None:
     await stopped_bank(cluster)
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 1, "x" * 100_000)
     copy = replica._adapter.backend.store.copy
     copy.checkpoint()
@@ -304,32 +305,32 @@ async def test_commands_do_not_disturb_the_check_of_a_large_copy(
 
 
 async def test_a_large_copy_that_is_replaced_before_its_check_stops_no_member(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("oarlock.sqlite.kept_copy._FRONT_BYTES", 4096)
     monkeypatch.setattr("oarlock.runtime.last_snapshot.LastSnapshot.verify_state", lambda *_: None)
     await stopped_bank(cluster)
-    backend = (await cluster.start(Bank))._adapter.backend
+    backend = (await cluster.launch_one(Bank))._adapter.backend
     assert backend.keeper.is_unverified
     backend.store.replace(None)
     backend.keeper.verify()
 
 
-async def test_a_restart_rebuilds_a_copy_in_which_damage_was_seen(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_restart_rebuilds_a_copy_in_which_damage_was_seen(cluster: Members, tmp_path: Path) -> None:
     await stopped_bank(cluster)
     with closing(sqlite3.connect(f"file:{kept(tmp_path)}?immutable=1", uri=True)) as database:
         [(page,)] = database.execute("select rootpage from sqlite_schema where name = 'audit'")
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     flip(replica._adapter.backend.store.copy.path, (page - 1) * 4096)
     await replica.query(Bank.balances)
     with pytest.raises(oarlock.StorageError):
         await replica.snapshot()
     await replica.close()
-    await check_bank(await cluster.start(Bank))
+    await check_bank(await cluster.launch_one(Bank))
 
 
 async def test_rows_that_the_others_contradict_enter_no_last_snapshot(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("oarlock.library.consistency.replica_check.INTERVAL", 3600)
     monkeypatch.setattr("oarlock.library.consistency.replica_check.ReplicaCheck._add_state", lambda *_: None)
@@ -339,12 +340,12 @@ async def test_rows_that_the_others_contradict_enter_no_last_snapshot(
     with pytest.raises(oarlock.StorageError, match="restart this one"):
         await wrong._access._row_check.run(PATIENCE)
     await wrong.close()
-    await check_bank(await cluster.start(Bank, "a", "abc"))
+    await check_bank(await cluster.launch_one(Bank, "a", "abc"))
 
 
 @pytest.mark.parametrize("stops_at_once", [False, True])
 async def test_a_start_does_not_wait_for_a_damaged_snapshot_but_replaces_it(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: Any, stops_at_once: bool
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: Any, stops_at_once: bool
 ) -> None:
     def check_late(*arguments: Any) -> None:
         assert may_check.wait(PATIENCE)
@@ -354,7 +355,7 @@ async def test_a_start_does_not_wait_for_a_damaged_snapshot_but_replaces_it(
     monkeypatch.setattr(DiskSnapshots, "check", check_late)
     await stopped_bank(cluster, "x" * 1_900_000)
     flip(snapshots(tmp_path)[-1], 1_500_000)
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     await check_bank(replica)
     runtime = replica._access.running()
     if stops_at_once:
@@ -369,14 +370,14 @@ async def test_a_start_does_not_wait_for_a_damaged_snapshot_but_replaces_it(
     assert "wrong checksum; writing a new snapshot" in caplog.text
     assert "restore a backup" not in caplog.text
     shutil.rmtree(tmp_path / "a/sqlite")
-    await check_bank(await cluster.start(Bank))
+    await check_bank(await cluster.launch_one(Bank))
 
 
 @pytest.mark.parametrize("groups", [(("a",), ("b",)), (("a", "c"), ("b",))])
 async def test_only_rows_that_another_member_shares_enter_the_last_snapshot_of_a_dispute(
-    cluster: Cluster, tmp_path: Path, caplog: Any, groups: Any
+    cluster: Members, tmp_path: Path, caplog: Any, groups: Any
 ) -> None:
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     replica._access.running().set_difference(
         oarlock.runtime.status.Difference(command="", index=1, state=True, members=groups, wrong=False)
@@ -388,13 +389,13 @@ async def test_only_rows_that_another_member_shares_enter_the_last_snapshot_of_a
 
 
 async def test_a_stop_that_is_cancelled_while_it_drains_still_ends_raft(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def for_ever(*_: object) -> None:
         has_begun.set()
         await asyncio.Event().wait()
 
-    has_begun, replica = asyncio.Event(), await cluster.start(Bank)
+    has_begun, replica = asyncio.Event(), await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     runtime = replica._access.running()
     monkeypatch.setattr(runtime._drain, "learn_commits", for_ever)
@@ -408,14 +409,14 @@ async def test_a_stop_that_is_cancelled_while_it_drains_still_ends_raft(
 
 
 async def test_a_stop_waits_for_a_capture_that_is_about_to_end(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def try_and_then_end_capture(path: Path) -> None:
         with closing(late):
             make_plain(path)
 
     await stopped_bank(cluster)
-    replica, make_plain = await cluster.start(Bank), kept_copy._make_plain
+    replica, make_plain = await cluster.launch_one(Bank), kept_copy._make_plain
     late = capture.DatabaseCapture(replica._adapter.backend.store.copy)
     monkeypatch.setattr(kept_copy, "_make_plain", try_and_then_end_capture)
     await replica.close()
@@ -423,21 +424,21 @@ async def test_a_stop_waits_for_a_capture_that_is_about_to_end(
 
 
 async def test_an_older_reader_makes_the_last_snapshot_use_a_copy(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kept_copy, "_RETRIES", 1)
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 0, "", 0)
     with closing(sqlite3.connect(replica._adapter.backend.store.copy.path, isolation_level=None)) as reader:
         reader.executescript("begin; select * from audit")
         await replica.submit(Bank.transfer, "ann", "bob", 5)
         await replica.close()
     assert (len(snapshots(tmp_path)), kept(tmp_path)) == (1, None)
-    assert (await (await cluster.start(Bank)).query(Bank.balances))["ann"] == 995
+    assert (await (await cluster.launch_one(Bank)).query(Bank.balances))["ann"] == 995
 
 
 async def test_a_stop_during_a_long_entry_applies_it_once(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def run_late(*arguments: Any) -> bytes:
         has_begun.set()
@@ -445,7 +446,7 @@ async def test_a_stop_during_a_long_entry_applies_it_once(
         return run(*arguments)
 
     run, has_begun, may_end = statement_log.SqliteLog._run, threading.Event(), threading.Event()
-    replica = await cluster.start(Script)
+    replica = await cluster.launch_one(Script)
     await replica.submit(Script.run, ["create table lines (text)"])
     runtime = replica._access.running()
     monkeypatch.setattr("oarlock.runtime.drain._APPLY_SECONDS", 0)
@@ -457,17 +458,16 @@ async def test_a_stop_during_a_long_entry_applies_it_once(
     await until(lambda: runtime._applier._stopped)
     may_end.set()
     await asyncio.gather(stopping, submitting, return_exceptions=True)
-    assert await (await cluster.start(Script)).query(Script.select, "select count(*) from lines") == [[1]]
+    assert await (await cluster.launch_one(Script)).query(Script.select, "select count(*) from lines") == [
+        [1]
+    ]
 
 
-async def test_members_that_stop_under_load_have_applied_all_their_statements(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_members_that_stop_under_load_have_applied_all_their_statements(cluster: Members) -> None:
     async def pay(replica: Any) -> None:
         while True:
             await replica.submit(Bank.transfer, "ann", "bob", 0)
 
-    monkeypatch.setattr("oarlock.runtime.drain._DRAIN_TIMEOUTS", 4)  # The machine may be busy.
     replicas = sorted(await cluster.start_three(Bank), key=lambda each: each.is_leader)
     runtimes = [each._access.running() for each in replicas]
     callers = asyncio.gather(*(pay(replicas[-1]) for _ in range(8)), return_exceptions=True)
@@ -485,7 +485,7 @@ async def test_members_that_stop_under_load_have_applied_all_their_statements(
 @pytest.mark.parametrize("has_records", [True, False])
 @pytest.mark.parametrize("is_clean", [True, False])
 async def test_another_sqlite_warns_only_if_it_runs_a_statement_again(
-    cluster: Cluster,
+    cluster: Members,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     caplog: Any,
@@ -494,7 +494,7 @@ async def test_another_sqlite_warns_only_if_it_runs_a_statement_again(
 ) -> None:
     monkeypatch.setattr("oarlock.library.consistency.replica_check.INTERVAL", 3600)
     await stopped_bank(cluster)
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     with pytest.raises(oarlock.CommandFailed):
         await replica.submit(Bank.transfer, "ann", "bob", 5000)
     if is_clean:
@@ -505,17 +505,17 @@ async def test_another_sqlite_warns_only_if_it_runs_a_statement_again(
     if not has_records:  # A power failure can lose them.
         shutil.rmtree(tmp_path / "a/checksums")
     monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
-    await (await cluster.start(Bank)).submit(Bank.transfer, "ann", "bob", 0)
+    await (await cluster.launch_one(Bank)).submit(Bank.transfer, "ann", "bob", 0)
     assert caplog.text.count("logged with another SQLite") == (0 if is_clean else 1)
 
 
 @pytest.mark.processes
 @not_on_windows("shared=True is refused there")
 async def test_the_last_worker_says_that_it_waits_for_the_snapshot(
-    cluster: Cluster, tmp_path: Path, caplog: Any
+    cluster: Members, tmp_path: Path, caplog: Any
 ) -> None:
     caplog.set_level("INFO", "oarlock.library")
-    replica = await cluster.start(Bank, shared=True)
+    replica = await cluster.launch_one(Bank, shared=True)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     await replica.close()
     assert kept(tmp_path) is not None
@@ -523,7 +523,7 @@ async def test_the_last_worker_says_that_it_waits_for_the_snapshot(
 
 
 async def test_initial_rows_stay_provisional_through_a_stop(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Seeded(Script):
         schema = "create table seeds (text); insert into seeds values (hex(randomblob(8)))"
@@ -532,7 +532,7 @@ async def test_initial_rows_stay_provisional_through_a_stop(
         founding.setattr("oarlock.library.versions.rollout.LEVEL", 0)  # No member announces its level.
         for _ in range(2):
             # With a build, a new cluster writes no snapshot this early.
-            replicas = [await cluster.start(Seeded, each, "abc", build=False) for each in "abc"]
+            replicas = [await cluster.launch_one(Seeded, each, "abc", build=False) for each in "abc"]
             for each in replicas:
                 await until(lambda replica=each: replica._access.running().applied_index > 1)
             assert all(each._adapter.backend.store.is_provisional for each in replicas)

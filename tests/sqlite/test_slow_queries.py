@@ -20,14 +20,15 @@ from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.ports import TakesLong
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite import space
+from tests.harness.members import Members
 from tests.library.remote.raw import RawClient
 from tests.library.remote.test_exceptions import Frozen, Seat
 from tests.polling import PATIENCE, until
-from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Bank, IndexedBank, Member
 from tests.sqlite.test_space import leave_free
 
-pytestmark = pytest.mark.slow
+# On virtual time, no query is slow.
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
 ENDLESS = "with n (i) as (select 1 union all select i + 1 from n limit 1e9) select count(*) from n"
 may_finish = threading.Event()
@@ -66,23 +67,23 @@ def running() -> int:
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path: Path) -> AsyncIterator[Members]:
     may_finish.clear()
-    async with AsyncExitStack() as stack:
-        yield Cluster(tmp_path, stack)
+    async with Members.at(tmp_path) as cluster:
+        yield cluster
     may_finish.set()
     await until(lambda: not running())
 
 
 @pytest.fixture(params=["local", "remote with a build"])
-async def caller(request: pytest.FixtureRequest, cluster: Cluster) -> AsyncIterator[Any]:
+async def caller(request: pytest.FixtureRequest, cluster: Members) -> AsyncIterator[Any]:
     options = {"build": "one"} if "build" in request.param else {}
-    replica = await cluster.start(Reports, serve=cluster.urls["clients"], **options)
+    replica = await cluster.launch_one(Reports, serve=cluster.url("clients"), **options)
     await replica.wait_for_leader()
     if "local" in request.param:
         yield replica
     else:
-        async with oarlock.connect(Reports, cluster.urls["clients"], request_timeout=PATIENCE) as client:
+        async with oarlock.connect(Reports, cluster.url("clients"), request_timeout=PATIENCE) as client:
             await client.wait_for_leader()
             yield client
 
@@ -142,8 +143,8 @@ async def test_a_watch_misses_no_write_during_its_query(caller: Any) -> None:
     assert await change == (1, 1)
 
 
-async def test_a_peek_from_another_thread_holds_up_no_write(cluster: Cluster) -> None:
-    replica = await cluster.start(Reports)
+async def test_a_peek_from_another_thread_holds_up_no_write(cluster: Members) -> None:
+    replica = await cluster.launch_one(Reports)
     await replica.wait_for_leader()
     report = await begin(asyncio.to_thread(replica.peek, Reports.report))
     await replica.submit(Bank.transfer, "ann", "bob", 1)
@@ -151,11 +152,11 @@ async def test_a_peek_from_another_thread_holds_up_no_write(cluster: Cluster) ->
     assert await report == (0, 0)
 
 
-async def test_a_forwarded_one_holds_up_no_write_and_can_be_cancelled(cluster: Cluster) -> None:
-    old = [await cluster.start(Reports, name, "abc", build="one") for name in "abc"]
+async def test_a_forwarded_one_holds_up_no_write_and_can_be_cancelled(cluster: Members) -> None:
+    old = [await cluster.launch_one(Reports, name, "abc", build="one") for name in "abc"]
     await old[2].submit(Bank.transfer, "ann", "bob", 1)
     await old[2].close()
-    new = await cluster.start(Reports, "c", "abc", build="two")
+    new = await cluster.launch_one(Reports, "c", "abc", build="two")
     await new.submit(Bank.transfer, "ann", "bob", 1)
     endless = await begin(new.within(10 * PATIENCE).query(Reports.endless))
     assert await new.submit(Bank.transfer, "ann", "bob", 1) == 3
@@ -165,23 +166,23 @@ async def test_a_forwarded_one_holds_up_no_write_and_can_be_cancelled(cluster: C
 
 @pytest.mark.parametrize("options", [{}, {"build": "one"}])
 async def test_one_that_may_have_blocked_another_member_begins_in_a_thread_and_is_not_refused(
-    cluster: Cluster, options: Any, monkeypatch: pytest.MonkeyPatch
+    cluster: Members, options: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(slow_queries, "PENDING_MAX", 6)
-    replica = await cluster.start(Reports, serve=cluster.urls["clients"], **options)
+    replica = await cluster.launch_one(Reports, serve=cluster.url("clients"), **options)
     await replica.wait_for_leader()
     call = msgspec.msgpack.encode(("has_thread", ()))
     async with AsyncExitStack() as cleanups:
-        client = await RawClient.open(cluster.urls["clients"], cleanups)
+        client = await RawClient.open(cluster.url("clients"), cleanups)
         for may_block in (True, False):
             results = await client.ask(*[Query(call, 0.0, PATIENCE, may_block=may_block)] * 10)
             assert {*map(type, results)} == {Result}
             assert msgspec.msgpack.decode(results[0].value) is may_block
 
 
-async def test_their_number_is_bounded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_their_number_is_bounded(cluster: Members, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow_queries, "PENDING_MAX", 6)
-    replica = await cluster.start(Reports)
+    replica = await cluster.launch_one(Reports)
     await replica.wait_for_leader()
     reports = [asyncio.ensure_future(replica.query(Reports.report)) for _ in range(7)]
     with pytest.raises(oarlock.Busy, match="6 slow queries"):
@@ -192,8 +193,8 @@ async def test_their_number_is_bounded(cluster: Cluster, monkeypatch: pytest.Mon
     assert await asyncio.gather(*reports) == [(0, 0)] * 6
 
 
-async def test_a_burst_does_not_keep_the_event_loop(cluster: Cluster) -> None:
-    replica = await cluster.start(Reports)
+async def test_a_burst_does_not_keep_the_event_loop(cluster: Members) -> None:
+    replica = await cluster.launch_one(Reports)
     await replica.wait_for_leader()
     slow, counts = replica._access.frontend.reads._slow, [0]
     reports = asyncio.gather(*(replica.query(Reports.report) for _ in range(10)))
@@ -207,8 +208,8 @@ async def test_a_burst_does_not_keep_the_event_loop(cluster: Cluster) -> None:
     assert len(set(counts)) > 5
 
 
-async def test_it_ends_with_its_member(cluster: Cluster) -> None:
-    replica = await cluster.start(Reports)
+async def test_it_ends_with_its_member(cluster: Members) -> None:
+    replica = await cluster.launch_one(Reports)
     endless = await begin(replica.query(Reports.endless))
     await replica.close()
     with pytest.raises(oarlock.Stopped):

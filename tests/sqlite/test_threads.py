@@ -6,7 +6,7 @@ import pytest
 
 import oarlock
 from oarlock.sqlalchemy import engine
-from tests.sqlite.cluster import Cluster
+from tests.harness.members import Members
 from tests.sqlite.members import Member
 
 REFUSAL = "this thread runs no command, query or upgrade of Bank"
@@ -48,8 +48,8 @@ class Bank(oarlock.SqliteMachine):
 
 
 @pytest.mark.slow
-async def test_a_helper_thread_cannot_read_on_a_member(cluster: Cluster) -> None:
-    replica = await cluster.start(Bank)
+async def test_a_helper_thread_cannot_read_on_a_member(cluster: Members) -> None:
+    replica = await cluster.launch_one(Bank)
     for uses_orm in (False, True):
         with pytest.raises(oarlock.CommandFailed, match=REFUSAL):
             await replica.submit(Bank.deposit, uses_orm)
@@ -63,9 +63,9 @@ async def test_a_helper_thread_cannot_read_on_a_member(cluster: Cluster) -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("uses_orm", [False, True])
 async def test_a_refused_write_fails_the_command_even_if_a_future_swallows_the_error(
-    cluster: Cluster, uses_orm: bool
+    cluster: Members, uses_orm: bool
 ) -> None:
-    replica = await cluster.start(Bank)
+    replica = await cluster.launch_one(Bank)
     with pytest.raises(oarlock.CommandFailed, match=r"thread 'ThreadPoolExecutor.*' has tried to write"):
         await replica.submit(Bank.open_and_ignore, True, uses_orm)
     with pytest.raises(oarlock.UsageError, match=REFUSAL):

@@ -9,8 +9,8 @@ import pytest
 import oarlock
 from oarlock.library.recipes.watch import WAIT_SECONDS
 from oarlock.machine import topic
+from tests.harness.members import Members
 from tests.polling import until
-from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Follower, Leader
 from tests.sqlite.test_listeners import start_beside
 
@@ -100,9 +100,9 @@ async def watching(member: Any, *tenants: str) -> list[asyncio.Task[int]]:
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.slow)])
-async def test_a_command_only_reruns_the_watches_of_its_topic(cluster: Cluster, size: int) -> None:
+async def test_a_command_only_reruns_the_watches_of_its_topic(cluster: Members, size: int) -> None:
     writer, member = (
-        await start_beside(cluster, Meter, Meter) if size > 1 else 2 * [await cluster.start(Meter)]
+        await start_beside(cluster, Meter, Meter) if size > 1 else 2 * [await cluster.launch_one(Meter)]
     )
     ann, bob = await watching(member, "ann", "bob")
     await writer.submit(Meter.add, tenant="ann")
@@ -121,15 +121,15 @@ async def test_a_command_only_reruns_the_watches_of_its_topic(cluster: Cluster, 
     ],
     ids=["omitted", "undeclared", "raises", "equals no copy"],
 )
-async def test_a_command_without_a_usable_topic_reruns_all_watches(cluster: Cluster, call: Any) -> None:
-    member = await cluster.start(Meter)
+async def test_a_command_without_a_usable_topic_reruns_all_watches(cluster: Members, call: Any) -> None:
+    member = await cluster.launch_one(Meter)
     [bob] = await watching(member, "bob")
     await member.submit(*call)
     assert await bob == 1
 
 
 @pytest.mark.slow
-async def test_a_command_of_other_code_reruns_all_watches(cluster: Cluster) -> None:
+async def test_a_command_of_other_code_reruns_all_watches(cluster: Members) -> None:
     leader, member = await start_beside(cluster, Edited, Meter)
     [bob] = await watching(member, "bob")
     await leader.submit(Edited.add, "ann")

@@ -19,11 +19,11 @@ from oarlock.library.member.sql_file import SqlRequest, offered
 from oarlock.machine.execution.on_leader.operator_sql import OPERATOR_SQL, sql_call
 from oarlock.machine.values.calls import encode_decoded
 from tests.cli.conftest import Oarlock
+from tests.harness.members import Members
 from tests.older_release import RELEASE_0_11, environment_of
 from tests.platforms import not_on_windows
 from tests.polling import PATIENCE, comes_true, until, until_started
 from tests.sqlite import conftest, test_other_sqlite
-from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Bank, Script
 from tests.sqlite.test_other_sqlite import NEW, Shops, wait_until
 
@@ -62,8 +62,8 @@ def sql(oarlock: Oarlock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
 
 
 @pytest.mark.slow
-async def test_json_is_exact(cluster: Cluster, sql) -> None:
-    await cluster.start(Bank)
+async def test_json_is_exact(cluster: Members, sql) -> None:
+    await cluster.launch_one(Bank)
     text = await sql(
         "select 9223372036854775807 as a, 0.1 + 0.2 as a, 5.0, -9e999, x'00ff', null, cast(x'61ff' as text), "
         "'é' || char(0, 27, 155, 8238), '=1'",
@@ -84,8 +84,8 @@ async def test_json_is_exact(cluster: Cluster, sql) -> None:
 
 
 @pytest.mark.slow
-async def test_texts_stay_text_in_a_table_and_in_csv(cluster: Cluster, sql) -> None:
-    await cluster.start(Bank)
+async def test_texts_stay_text_in_a_table_and_in_csv(cluster: Members, sql) -> None:
+    await cluster.launch_one(Bank)
     rows = """
         select column1 as "=name", column2 as n from (values
             (char(27) || '[2J' || char(13), -1), ('a' || char(10) || '"b"', 2.5), (' =1+1', null),
@@ -115,8 +115,8 @@ async def test_texts_stay_text_in_a_table_and_in_csv(cluster: Cluster, sql) -> N
 
 
 @pytest.mark.slow
-async def test_standard_input_is_read_as_people_save_it(cluster: Cluster, sql, monkeypatch) -> None:
-    await cluster.start(Bank)
+async def test_standard_input_is_read_as_people_save_it(cluster: Members, sql, monkeypatch) -> None:
+    await cluster.launch_one(Bank)
     script = "-- Two questions;\r\nselect ';é' as a;\r\npragma user_version; -- the end\r\n"
     for encoding in ("utf-8-sig", "utf-16"):
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(script.encode(encoding))))
@@ -126,8 +126,8 @@ async def test_standard_input_is_read_as_people_save_it(cluster: Cluster, sql, m
 
 
 @pytest.mark.slow
-async def test_a_read_changes_nothing(cluster: Cluster, sql, tmp_path: Path) -> None:
-    replica, other = await cluster.start(Bank), tmp_path / "other.db"
+async def test_a_read_changes_nothing(cluster: Members, sql, tmp_path: Path) -> None:
+    replica, other = await cluster.launch_one(Bank), tmp_path / "other.db"
     for statement, why in {
         CORRECTION: "add --write",
         f"select 1; with x as (select 1) {CORRECTION}": "statement 2: this statement writes",
@@ -147,8 +147,8 @@ async def test_a_read_changes_nothing(cluster: Cluster, sql, tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-async def test_a_read_is_bounded_and_blocks_nothing(cluster: Cluster, sql, tmp_path, monkeypatch) -> None:
-    replica = await cluster.start(Bank)
+async def test_a_read_is_bounded_and_blocks_nothing(cluster: Members, sql, tmp_path, monkeypatch) -> None:
+    replica = await cluster.launch_one(Bank)
     await until_started([replica])
     data_dir, running = tmp_path / "a", replica._access._machine.backend.store.copy.slow_queries
     assert "raise --timeout" in await sql(f"{ENDLESS} select count(*) from n", "--timeout", "0.05", code=1)
@@ -172,7 +172,7 @@ async def test_a_read_is_bounded_and_blocks_nothing(cluster: Cluster, sql, tmp_p
 
 
 @pytest.mark.slow
-async def test_a_correction_is_one_command(cluster: Cluster, sql, oarlock: Oarlock, tmp_path: Path) -> None:
+async def test_a_correction_is_one_command(cluster: Members, sql, oarlock: Oarlock, tmp_path: Path) -> None:
     replicas = dict(zip("abc", await cluster.start_three(Bank), strict=True))
     leader, follower, other = sorted(replicas, key=lambda name: not replicas[name].is_leader)
     watch, events = aiter(replicas[other].watch(Bank.balances)), replicas[other].commands()
@@ -202,8 +202,8 @@ async def test_a_correction_is_one_command(cluster: Cluster, sql, oarlock: Oarlo
 
 
 @pytest.mark.slow
-async def test_a_write_has_the_rules_of_a_command(cluster: Cluster, sql) -> None:
-    replica = await cluster.start(Script)
+async def test_a_write_has_the_rules_of_a_command(cluster: Members, sql) -> None:
+    replica = await cluster.launch_one(Script)
     family = "insert into parents values (1, 'ann'); insert into children (parent) values (1), (1)"
     await sql("--write", "--yes", family)
     assert "1 row would change, and 3 more" in await sql("--write", "delete from parents", code=1)
@@ -225,9 +225,9 @@ async def test_a_write_has_the_rules_of_a_command(cluster: Cluster, sql) -> None
 
 
 @pytest.mark.slow
-async def test_no_client_can_use_it(cluster: Cluster, oarlock: Oarlock) -> None:
-    url = cluster.urls["clients"]
-    replica = await cluster.start(Bank, serve=url)
+async def test_no_client_can_use_it(cluster: Members, oarlock: Oarlock) -> None:
+    url = cluster.url("clients")
+    replica = await cluster.launch_one(Bank, serve=url)
     call = encode_decoded(sql_call(CORRECTION, commits=True, seconds=PATIENCE))
     async with connect(Bank, url, request_timeout=PATIENCE) as client:
         for access in (client._access, replica._access):
@@ -242,14 +242,14 @@ async def test_no_client_can_use_it(cluster: Cluster, oarlock: Oarlock) -> None:
 
 
 @pytest.mark.slow
-async def test_a_member_that_cannot_answer_says_why(cluster: Cluster, sql) -> None:
-    counter = await cluster.start(Counter, "d", "d")
+async def test_a_member_that_cannot_answer_says_why(cluster: Members, sql) -> None:
+    counter = await cluster.launch_one(Counter, "d", "d")
     assert "Counter is no SqliteMachine" in await sql("select 1", on="d", code=1)
     await counter.close()
     assert "the member is not running" in await sql("select 1", on="d", code=2)
 
     replicas = [
-        await cluster.start(Bank, name, "abc", build="new" if name == "c" else "old") for name in "abc"
+        await cluster.launch_one(Bank, name, "abc", build="new" if name == "c" else "old") for name in "abc"
     ]
     await replicas[2].submit(Bank.transfer, "ann", "bob", 1)
 
@@ -263,8 +263,8 @@ async def test_a_member_that_cannot_answer_says_why(cluster: Cluster, sql) -> No
 
 @pytest.mark.processes
 @not_on_windows("shared=True is refused there")
-async def test_a_shared_member_answers(cluster: Cluster, sql) -> None:
-    replica = await cluster.start(Bank, shared=True)
+async def test_a_shared_member_answers(cluster: Members, sql) -> None:
+    replica = await cluster.launch_one(Bank, shared=True)
     assert await sql("--write", "--yes", CORRECTION) == "1 row changed.\n"
     assert await sql("select min(cents) as c from accounts", "-w", "csv") == '"c"\n7\n'
     assert (await replica.query(Bank.balances))["ann"] == 7

@@ -11,9 +11,9 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Counter
+from tests.harness.members import Members
 from tests.library import fleet, test_replica
 from tests.library.test_leadership import Work
-from tests.library.test_replica import Team
 from tests.polling import PATIENCE, comes_true, until
 
 pytestmark = pytest.mark.processes
@@ -25,7 +25,7 @@ SECRET = "3f9c1e7ab2d84c60-tie"
 
 
 @contextlib.asynccontextmanager
-async def tie_breaker(team: Team, *arguments: str, **environment: str) -> AsyncIterator[Path]:
+async def tie_breaker(team: Members, *arguments: str, **environment: str) -> AsyncIterator[Path]:
     """Run the member "c", and yield the path of its log. It has to exit cleanly on SIGTERM."""
     command = ["replica", "tie-breaker", "--name", "c", "--data-dir", str(team.directory / "c"), *arguments]
     log = team.directory / "c.log"
@@ -44,7 +44,7 @@ async def tie_breaker(team: Team, *arguments: str, **environment: str) -> AsyncI
 
 
 @pytest.mark.parametrize("has_class", [False, True])
-async def test_the_job_runs_on_the_last_host_of_the_program(team: Team, has_class: bool) -> None:
+async def test_the_job_runs_on_the_last_host_of_the_program(team: Members, has_class: bool) -> None:
     arguments = ["--initial-cluster", ",".join(f"{name}={url}" for name, url in team.peers.items())]
     environment = {}
     if has_class:
@@ -54,8 +54,8 @@ async def test_the_job_runs_on_the_last_host_of_the_program(team: Team, has_clas
         environment["OARLOCK_SECRET"] = SECRET
     team.machine = Counter if has_class else lambda: None
     async with tie_breaker(team, *arguments, **environment) as log:
-        survivor = await team.start("a", "b", secret=SECRET)
-        await team.members.pop("a").close()
+        survivor = await team.start("ab", secret=SECRET)
+        await team.running.pop("a").close()
 
         async def let_it_lead() -> None:
             await until(lambda: survivor.is_leader)
@@ -72,7 +72,7 @@ async def test_the_job_runs_on_the_last_host_of_the_program(team: Team, has_clas
     assert "this tie-breaker transfers the leadership to b" in log.read_text()
 
 
-async def test_a_tie_breaker_that_waits_to_join_stops_on_a_signal(team: Team) -> None:
+async def test_a_tie_breaker_that_waits_to_join_stops_on_a_signal(team: Members) -> None:
     async with tie_breaker(
         team, "--join", team.peers["a"], "--peer-url", team.peers["c"], "--add-self"
     ) as log:
@@ -83,9 +83,9 @@ async def test_a_tie_breaker_that_waits_to_join_stops_on_a_signal(team: Team) ->
 @pytest.mark.parametrize(
     ("options", "build"), [([], "(automatic)"), (["--build", "v7"], "v7"), (["--no-build"], "")]
 )
-async def test_the_options_choose_the_build(team: Team, options: list[str], build: str) -> None:
+async def test_the_options_choose_the_build(team: Members, options: list[str], build: str) -> None:
     peers = ",".join(f"{name}={url}" for name, url in team.peers.items())
     team.machine = fleet.Counter
     async with tie_breaker(team, "tests.library.fleet:Counter", "--initial-cluster", peers, *options):
-        member = await team.start("a", "b")
+        member = await team.start("ab")
         await until(lambda: member.status().machine.build.members.get("c") == build)

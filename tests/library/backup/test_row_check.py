@@ -7,9 +7,8 @@ from functools import partial
 import pytest
 
 import oarlock
-from oarlock.library.backup import row_check
 from oarlock.library.consistency.replica_check import ReplicaCheck
-from tests.polling import PATIENCE, comes_true
+from tests.polling import comes_true
 from tests.sqlite import conftest
 from tests.sqlite.members import Bank
 
@@ -26,8 +25,7 @@ async def replicas(cluster, monkeypatch):
     return replicas
 
 
-async def test_only_the_member_with_the_damaged_row_refuses(replicas, tmp_path, monkeypatch):
-    monkeypatch.setattr(row_check, "ANSWER_SECONDS", PATIENCE / 4)
+async def test_only_the_member_with_the_damaged_row_refuses(replicas, tmp_path):
     a, b, _ = replicas
     await a.backup(tmp_path / "before")
     with closing(sqlite3.connect(a._adapter.backend.store.copy.path)) as disk, disk:
@@ -41,7 +39,6 @@ async def test_only_the_member_with_the_damaged_row_refuses(replicas, tmp_path, 
 
 
 async def test_a_member_that_nobody_answers_gets_its_backup(replicas, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(row_check, "ANSWER_SECONDS", 0.01)
     monkeypatch.setattr(ReplicaCheck, "_capture_at", lambda self, index: None)
     assert await replicas[0].backup(tmp_path / "backup")
     assert "no other member has confirmed" in caplog.text

@@ -137,6 +137,7 @@ async def test_the_schedule_survives_a_restart_and_a_date_in_the_future(fleet, s
     assert shelf.files() == [first, second]
 
 
+@pytest.mark.real_time  # The store's thread has a timeout on the real clock.
 async def test_a_hanging_store_delays_nothing_and_is_reported(fleet, shelf, monkeypatch):
     monkeypatch.setattr(store, "STALL_SECONDS", 1.0)
     await fleet.start("a", backups=shelf())
@@ -205,7 +206,7 @@ async def test_empty_members_refuse_to_found_a_cluster_or_restore_one(fleet, she
     assert shelf.files()[:2] == before
     assert not shelf.catalog().conflict()
 
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
     await lose(fleet, "c")
     await fleet.start("c", backups=oarlock.Backups(shelf.path / "not/mounted", restore=True))
     assert await add(fleet["c"]) == 6
@@ -222,6 +223,7 @@ async def test_a_member_that_misses_the_restore_joins_afterwards(fleet, shelf, m
     await shelf.gets(2)
 
 
+@pytest.mark.real_time  # The store's thread has a timeout on the real clock.
 async def test_a_restore_that_stalls_is_retried_while_its_call_still_hangs(fleet, shelf, monkeypatch, caplog):
     await leave_backups(fleet, shelf)
     released, read, stalls = threading.Event(), places._Directory.read, []
@@ -268,7 +270,7 @@ async def test_members_without_backups_found_nothing_beside_one_with_them(fleet,
         fleet.start("a", backups=shelf(restore=True)), fleet.start("bc"), return_exceptions=True
     )
     await until(lambda: "the same backup" in caplog.text)
-    assert not any(each.leader for each in fleet.members.values())
+    assert not any(each.leader for each in fleet.running.values())
     await fleet.stop("abc")
     await starts
 
@@ -354,7 +356,7 @@ async def test_the_last_survivor_backs_up_what_it_has(fleet, tmp_path, monkeypat
     shelf.path.parent.mkdir()
     await fleet.start("ab", backups=shelf())
     shelf.path.parent.rmdir()  # The store is away until the majority is lost.
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
     await add(fleet["a"])
     await lose(fleet, "b")
     await until(lambda: not fleet["a"].status().leader)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 import oarlock
 from oarlock.cli import run
-from oarlock.library.backup import log_tail, places, schedule, shipper, source
+from oarlock.library.backup import log_tail, places, schedule, shipper
 from oarlock.library.backup.pieces import encode_piece
 from oarlock.library.backup.store import BackupStore
 from oarlock.library.named.state.structures import Structures
@@ -133,7 +133,7 @@ async def fleet(tmp_path):
 
 
 async def lose(fleet):
-    await fleet.stop("".join(fleet.members))
+    await fleet.stop("".join(fleet.running))
     shutil.rmtree(fleet.directory)
 
 
@@ -235,6 +235,7 @@ async def test_members_refuse_to_restore_up_to_a_gap_by_themselves(fleet, shelf)
     assert restored.value == 11
 
 
+@pytest.mark.real_time  # It waits for the time of day.
 async def test_the_command_line_restores_a_location_up_to_a_time_or_only_a_file(fleet, shelf, capsys):
     await fleet.start("a", backups=shelf())
     await shelf.add(fleet["a"], Counter)
@@ -378,8 +379,7 @@ async def test_members_that_replay_to_different_states_restore_nothing(fleet, sh
     assert not list(fleet.directory.glob("*/IDENTITY"))
 
 
-async def test_members_that_list_different_pieces_wait_until_they_agree(fleet, shelf, monkeypatch, caplog):
-    monkeypatch.setattr(source, "_LIST_SECONDS", 0.1)
+async def test_members_that_list_different_pieces_wait_until_they_agree(fleet, shelf, caplog):
     await leave_pieces(fleet, shelf)
     late = Shelf(shutil.copytree(shelf.path, shelf.path.with_name("late")))
     (missing := late.pieces()[-1]).unlink()

@@ -50,7 +50,7 @@ async def test_members_report_that_each_has_a_directory_of_its_own(fleet, shelf,
     for name in "abc":
         await fleet.stop(name)
         await fleet.start(name, backups=shelf())
-    await until(lambda: not any(gauge(each) or state_of(each).problem for each in fleet.members.values()))
+    await until(lambda: not any(gauge(each) or state_of(each).problem for each in fleet.running.values()))
 
 
 async def test_a_failing_store_is_reported_while_the_cluster_is_idle(fleet, tmp_path, caplog, monkeypatch):
@@ -84,7 +84,7 @@ def hasty(monkeypatch):
 
 async def comes_back_with(fleet, shelf, value):
     """Lose all disks, and check the automatic restore, and that the new cluster succeeds the lost one."""
-    await lose(fleet, "".join(fleet.members))
+    await lose(fleet, "".join(fleet.running))
     await fleet.start(fleet.initial, backups=shelf(restore=True))
     assert await add(fleet["a"]) == value + 1
     await shelf.gets(value + 1)
@@ -110,7 +110,7 @@ async def test_two_of_three_restored_members_write_backups(fleet, shelf, hasty, 
         await restore("c")
         await fleet.start("c", backups=shelf())
         await shelf.gets(value := await add(fleet["c"]))
-    await until(lambda: not any(map(gauge, fleet.members.values())))
+    await until(lambda: not any(map(gauge, fleet.running.values())))
     await comes_back_with(fleet, shelf, value)
 
 
@@ -123,11 +123,11 @@ async def test_four_of_five_new_members_write_backups(fleet, shelf, hasty, later
     assert not fleet["b"].status().history.id
     if later_backups:
         await fleet.start("a", backups=backups)
-        await until(lambda: all(each.status().history.id for each in fleet.members.values()))
+        await until(lambda: all(each.status().history.id for each in fleet.running.values()))
     for _ in range(later_backups):
         await shelf.gets(value := await add(fleet["a"]))
     await until(lambda: first.exists() != is_pruned)
-    await until(lambda: not any(map(gauge, fleet.members.values())))
+    await until(lambda: not any(map(gauge, fleet.running.values())))
     await comes_back_with(fleet, shelf, value)
 
 
@@ -227,13 +227,12 @@ async def test_a_healthy_cluster_reports_nothing(fleet, shelf, looks, caplog, mo
     def slowly(method):
         return lambda *arguments: time.sleep(0.05) or method(*arguments)
 
-    monkeypatch.setattr(backup_schedule, "GRACE_SECONDS_MIN", 3600.0)  # The machine may be very busy.
     monkeypatch.setattr(backup_schedule, "_NEWS_SECONDS", 0.0)
     for name in ("names", "create", "rename", "remove"):
         monkeypatch.setattr(places._Directory, name, slowly(getattr(places._Directory, name)))
     fleet.initial, backups = "abc", shelf()
     await fleet.start("abc", build="1", backups=backups)
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
     for name in "abc":  # A deployment, during which backups are written and pruned.
         await shelf.gets(await add(fleet[name]))
         await fleet.stop(name)
@@ -243,7 +242,7 @@ async def test_a_healthy_cluster_reports_nothing(fleet, shelf, looks, caplog, mo
     newest.unlink()
     await shelf.gets(4)
     await looks(15)
-    assert not any(gauge(each) or state_of(each).problem for each in fleet.members.values())
+    assert not any(gauge(each) or state_of(each).problem for each in fleet.running.values())
     warnings = [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
     assert not [each for each in warnings if str(shelf.path) in each or "overdue" in each]
 

@@ -65,6 +65,7 @@ async def test_a_call_waits_for_the_one_before(store, monkeypatch):
     assert order == [(), "second"]
 
 
+@pytest.mark.real_time  # The store's thread has a timeout on the real clock.
 async def test_each_stall_doubles_the_limit_and_hanging_threads_do_not_pile_up(store, monkeypatch):
     monkeypatch.setattr(stores, "STALL_SECONDS", 0.01)
     monkeypatch.setattr(store_thread, "THREADS_MAX", 3)

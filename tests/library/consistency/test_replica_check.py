@@ -72,7 +72,6 @@ async def raffles(*places: str) -> AsyncIterator[list[oarlock.Replica[Raffle]]]:
 async def test_the_first_command_with_different_results_is_named(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replica_check, "_DISPUTE_INTERVALS", 10_000)  # a busy machine delays checksums
     async with raffles("a", "a", "c") as replicas:
         for number in range(50):
             await replicas[0].submit(Raffle.draw, f"{number}")

@@ -19,7 +19,8 @@ from oarlock.library.context.caller import ELSEWHERE, CallerVariables
 from oarlock.library.remote.state_guard import hide_state
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sqlalchemy import engine
-from tests.library.remote.office import Members
+from tests.harness.members import Members
+from tests.library.remote.office import until_waiting
 from tests.polling import PATIENCE
 from tests.setups.marks import plain_only
 from tests.setups.setup import Setup
@@ -183,13 +184,13 @@ async def test_waiting_watches_keep_their_own_variables(members: Members, kind: 
     watches["remote"] = members.connect("a", kind).watch(kind.invoices)
     assert [await anext(each) for each in watches.values()] == [[]] * 4
     waiting = {who: asyncio.ensure_future(anext(each)) for who, each in watches.items()}
-    await members.until_waiting(4)
+    await until_waiting(members, 4)
     with TENANT.set("cy"):
         await replica.submit(kind.add, "ann", "ann-1")
     assert [await waiting[who] for who in ("ann", None, "remote")] == [["ann-1"]] * 3
     await replica.submit(kind.add, "bob", "bob-1")
     assert await waiting["bob"] == ["bob-1"]
-    await members.until_waiting(0)
+    await until_waiting(members, 0)
 
 
 @plain_only
@@ -201,7 +202,7 @@ async def test_watches_share_one_evaluation_if_the_variables_of_the_program_are_
     for number, who in enumerate(["ann", "ANN".lower(), None, None]):
         with TENANT.set(who), of_library.set(number):
             waiting.append(asyncio.ensure_future(replica.watch(Office.size).wait_while(0, PATIENCE)))
-    await members.until_waiting(5)
+    await until_waiting(members, 5)
     # A remote caller has another limit on the result's size.
     assert sorted(len(each.waiters) for each in replica._access.frontend.waits._groups.values()) == [1, 2, 2]
     await replica.submit(Office.add, "ann", "ann-1")
@@ -217,7 +218,7 @@ async def test_a_watch_has_its_own_variable_even_if_the_analysis_misses_it(membe
     for who in ("ann", "bob", None):
         with TENANT.set(who):
             waiting[who] = asyncio.ensure_future(replica.watch(Office.unnoticed).wait_while([], PATIENCE))
-    await members.until_waiting(3)
+    await until_waiting(members, 3)
     await replica.submit(Office.add, "cy", "cy-1")
     assert await waiting[None] == ["cy-1"]
     await fill(replica, Office)
@@ -242,6 +243,7 @@ async def test_a_remote_read_never_gets_the_variable_of_whoever_started_the_memb
 
 @plain_only
 @pytest.mark.slow
+@pytest.mark.real_time  # On virtual time, no query is slow.
 async def test_a_slow_query_has_the_variable_in_its_thread(members: Members) -> None:
     replica = await members.start("a", OrmOffice)
     await fill(replica, OrmOffice)
@@ -251,7 +253,7 @@ async def test_a_slow_query_has_the_variable_in_its_thread(members: Members) -> 
         assert await asyncio.to_thread(replica.peek, OrmOffice.slowly) == (["bob-1"], "oarlock-query")
     assert await anext(watch) == (["bob-1"], "oarlock-query")
     waiting = asyncio.ensure_future(anext(watch))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     await replica.submit(OrmOffice.add, "bob", "bob-2")
     assert await waiting == (["bob-1", "bob-2"], "oarlock-query")
 

@@ -29,12 +29,12 @@ async def test_the_advice_leads_out_after_a_crash_of_all_members_and_an_edit(sho
 
     await shops.start("abc", bank(), build=None)
     assert [await deposit(shops[name]) for name in "abc"] == [100, 200, 300]
-    await until(lambda: all(each.machine.balance == 300 for each in shops.values()))
+    await until(lambda: all(each.machine.balance == 300 for each in shops.running.values()))
     await crash(shops, "abc")
     await shops.start("abc", bank(fee=1), build=None, waits=False)
-    await until(lambda: all("checksums" in each.health().reason for each in shops.values()))
+    await until(lambda: all("checksums" in each.health().reason for each in shops.running.values()))
     assert "every other member that says so" in shops["a"].health().reason
-    findings = diagnose({name: each.status() for name, each in shops.items()})
+    findings = diagnose({name: each.status() for name, each in shops.running.items()})
     assert ["if there is one" in each.advice for each in findings if "applies nothing" in each.text] == [
         True
     ] * 3
@@ -50,5 +50,5 @@ async def test_the_advice_leads_out_after_a_crash_of_all_members_and_an_edit(sho
 
     for name in "bc":
         await remove_checksums(name)
-    await until(lambda: all(each.health() for each in shops.values()))
+    await until(lambda: all(each.health() for each in shops.running.values()))
     assert await deposit(shops["a"]) == 396

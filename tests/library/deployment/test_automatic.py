@@ -96,7 +96,7 @@ async def until_all_execute(shops: Any, in_force: str) -> None:
     def executes(build: Any) -> bool:
         return not build.stands_by and build.in_force == in_force
 
-    await until(lambda: all(executes(build_of(each)) for each in shops.values()))
+    await until(lambda: all(executes(build_of(each)) for each in shops.running.values()))
 
 
 @pytest.mark.promise
@@ -151,7 +151,7 @@ async def test_a_member_with_a_battery_stands_by_while_a_key_expires(shops, monk
 
 
 async def until_by_files(shops: Any, is_by_files: bool = True) -> None:
-    await until(lambda: all(bool(build_of(each).uncovered) == is_by_files for each in shops.values()))
+    await until(lambda: all(bool(build_of(each).uncovered) == is_by_files for each in shops.running.values()))
     await until_all_execute(shops, AUTOMATIC)
 
 
@@ -181,13 +181,15 @@ async def test_a_remote_client_learns_that_calls_wait_for_the_previous_code(shop
     await shops.start("abc", bank(), build=None)
     await shops.stop("b")
     await shops.deploy("a", edited := bank(fee=1), build=None)
-    async with oarlock.connect(edited, shops.serve["a"], request_timeout=PATIENCE) as client:
+    async with oarlock.connect(edited, shops.urls["a"], request_timeout=PATIENCE) as client:
         assert await client.submit(edited.deposit, 100) == 100
         await crash(shops, "c")
         await shops.start("b", edited, build=None, waits=False)
-        await until(lambda: all("has to run once more" in each.health().reason for each in shops.values()))
+        await until(
+            lambda: all("has to run once more" in each.health().reason for each in shops.running.values())
+        )
         # It is not started, because that fails in the same way once the members have noticed their problem.
-        later = oarlock.connect(edited, [shops.serve[name] for name in "abc"])
+        later = oarlock.connect(edited, [shops.urls[name] for name in "abc"])
         try:
             calls = [
                 call
@@ -207,7 +209,7 @@ async def test_all_members_execute_while_each_has_another_build_and_other_files(
         await deposit(shops[name])
     await until_all_execute(shops, "")
     assert "no majority" in build_of(shops["a"]).unprotected
-    await until(lambda: [each.machine.balance for each in shops.values()] == [300] * 3)
+    await until(lambda: [each.machine.balance for each in shops.running.values()] == [300] * 3)
     await shops.deploy("ab", bank(), build=None)
     await until(lambda: build_of(shops["c"]).stands_by)
     assert await deposit(shops["c"]) == 400
@@ -227,9 +229,9 @@ async def test_builds_are_given_up_and_adopted_again(shops) -> None:
 @pytest.mark.parametrize("names", ["a", "abc"])
 async def test_a_corrected_command_runs_the_entry_that_no_member_has_executed(shops, names) -> None:
     await shops.start(names, bank(), build=None)
-    await until_started(shops.values())  # The next entry has to be the deposit.
-    runtimes = [each._access.started() for each in shops.values()]
-    await asyncio.gather(*(each.snapshot() for each in shops.values()))
+    await until_started(shops.running.values())  # The next entry has to be the deposit.
+    runtimes = [each._access.started() for each in shops.running.values()]
+    await asyncio.gather(*(each.snapshot() for each in shops.running.values()))
     unpauses = [each.pause_applying() for each in runtimes]
     last = runtimes[0].raft.log.last_index
     pending = asyncio.ensure_future(deposit(shops["a"]))
@@ -250,7 +252,7 @@ async def test_an_edited_command_is_not_run_again_if_a_silent_member_may_have_an
     await shops.start("b", bank(fee=1), build=None, waits=False)
     await until(lambda: "the previous code has to run once more" in shops["b"].health().reason)
     await shops.start("c", bank(), build=None)
-    await until(lambda: all(each.health() for each in shops.values()))
+    await until(lambda: all(each.health() for each in shops.running.values()))
     assert await deposit(shops["b"]) == 199
 
 

@@ -118,7 +118,7 @@ async def test_new_defaults_fail_no_call(shops: Shops, base: Any, version: int, 
     await use_defaults(shops["a"], old, Order)
     await shops.deploy("a", new, build=build)
     for name in "ab":
-        async with oarlock.connect(new, shops.serve[name], request_timeout=PATIENCE) as client:
+        async with oarlock.connect(new, shops.urls[name], request_timeout=PATIENCE) as client:
             await use_defaults(client, new, RushOrder)
     await use_defaults(shops["a"], new, RushOrder)
     for orders, tip in ([RushOrder(cents=1, rush=True)], 0), ([], 1):
@@ -129,7 +129,7 @@ async def test_new_defaults_fail_no_call(shops: Shops, base: Any, version: int, 
         await shops["c"].transfer_leadership("a")
     await use_defaults(shops["c"], old, Order)
     await use_defaults(shops["a"], new, RushOrder)
-    async with oarlock.connect(old, shops.serve["a"], request_timeout=PATIENCE) as client:
+    async with oarlock.connect(old, shops.urls["a"], request_timeout=PATIENCE) as client:
         await use_defaults(client, old, Order)
 
 
@@ -176,7 +176,7 @@ async def test_a_forwarded_command_whose_result_is_unreadable_has_no_effect(shop
     await until(lambda: canary.health().refuses)
     assert canary.health() == ({"health": "true", "reason": "", "refuses": "bill, bill_all, takings"}, 200)
     assert shops["b"].health().refuses == ()
-    async with oarlock.connect(new, shops.serve["b"], request_timeout=PATIENCE) as client:
+    async with oarlock.connect(new, shops.urls["b"], request_timeout=PATIENCE) as client:
         for caller in (canary, client):
             with pytest.raises(oarlock.WrongVersion, match="TaxedReceipt needs a value for 'tax'"):
                 await caller.submit(new.bill)
@@ -185,7 +185,7 @@ async def test_a_forwarded_command_whose_result_is_unreadable_has_no_effect(shop
             await canary.submit(new.bill_all, 1)
     assert await canary.query(new.count) == 1
     assert await canary.submit(new.bill_all, 0) == []
-    async with oarlock.connect(old, shops.serve["b"], request_timeout=PATIENCE) as client:
+    async with oarlock.connect(old, shops.urls["b"], request_timeout=PATIENCE) as client:
         assert await client.submit(old.bill_all, 1) == [Receipt(3)]
     await shops.deploy("b", new, build=None)
     await until(lambda: not canary.health().refuses)

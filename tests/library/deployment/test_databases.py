@@ -59,11 +59,11 @@ class TakesCents(CentsTill, version=2):
 
 
 def in_force(shops: Shops) -> set[str]:
-    return {each.status().machine.build.in_force for each in shops.values()}
+    return {each.status().machine.build.in_force for each in shops.running.values()}
 
 
 async def pay_everywhere(shops: Shops, paid: int) -> int:
-    for each in shops.values():
+    for each in shops.running.values():
         await each.submit(Till.pay, 1)
         paid += 1
         assert await each.query(Till.euros) == paid
@@ -130,7 +130,7 @@ async def test_the_same_code_in_another_version_does_not_take_a_renamed_argument
     await shops.deploy("a", MetricTank, **options)
     canary = shops["a"]
     await until(lambda: canary.health().refuses == ("above", "refill"))
-    async with oarlock.connect(MetricTank, shops.serve["b"], request_timeout=PATIENCE) as client:
+    async with oarlock.connect(MetricTank, shops.urls["b"], request_timeout=PATIENCE) as client:
         for caller in (canary, client):
             with pytest.raises(oarlock.WrongVersion, match="'ml' as 'litres'"):
                 await caller.submit(MetricTank.refill, ml=2000)
@@ -184,7 +184,7 @@ async def test_an_edit_without_a_version_lets_no_member_stand_by(shops: Shops) -
     await shops.deploy("a", EditedTill, build=None)
     await pay_everywhere(shops, 0)
     assert await shops["a"].query(EditedTill.count) == 3
-    assert not any(each.status().machine.build.stands_by for each in shops.values())
+    assert not any(each.status().machine.build.stands_by for each in shops.running.values())
     await shops.deploy("b", EditedTill, build=None)
     with pytest.raises(oarlock.WrongVersion, match="the code of c cannot apply it"):
         await shops["b"].submit(EditedTill.clear)
@@ -214,7 +214,7 @@ async def test_an_operator_can_postpone_the_migration(shops: Shops) -> None:
     await shops.start("abc", Till, **options)
     await pay_everywhere(shops, 0)
     await shops.deploy("abc", CentsTill, **options)
-    assert {each.status().machine.version for each in shops.values()} == {1}
+    assert {each.status().machine.version for each in shops.running.values()} == {1}
     assert await shops["a"].upgrade() == 2
     await pay_everywhere(shops, 3)
 

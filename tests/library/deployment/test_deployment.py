@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import closing
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -17,7 +16,8 @@ from oarlock.library.deployment import deployment, peer_link
 from oarlock.library.member.admin_requests import send_request
 from oarlock.monitoring.doctor import diagnose
 from oarlock.runtime.status import Status
-from oarlock.server.processes import HOST, PortReservation
+from oarlock.server.processes import HOST
+from tests.harness.members import Members
 from tests.polling import PATIENCE, until
 from tests.shared_member import member_in
 
@@ -63,27 +63,12 @@ class MigratedShop(Shop, version=2):
         self.sales.append((0, "migrated"))
 
 
-class Shops(dict[str, Any]):
-    """The running members by name. The build of each is the name of its class."""
-
-    def __init__(self, directory: Path, ports: PortReservation) -> None:
-        self.directory, self.names = directory, ""
-        self.urls = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
-        self.serve = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
+class Shops(Members):
+    """Members whose build is the name of their class."""
 
     async def start(self, names: str, kind: type[Shop], *, waits: bool = True, **options: Any) -> None:
-        self.names = self.names or names
-        for name in names:
-            defaults = {"build": kind.__name__, "data_dir": self.directory / name, "serve": self.serve[name]}
-            peers = {each: self.urls[each] for each in self.names}
-            self[name] = oarlock.Replica(
-                kind(), name=name, initial_cluster=peers, request_timeout=PATIENCE, **defaults | options
-            )
-        await asyncio.gather(*(self[name].start() for name in names))
-        await until(lambda: not waits or all(self[name].health() for name in names))
-
-    async def stop(self, names: str) -> None:
-        await asyncio.gather(*(self.pop(name).close() for name in names))
+        launched = await self.launch(names, kind, **{"build": kind.__name__} | options)
+        await until(lambda: not waits or all(each.health() for each in launched))
 
     async def deploy(self, names: str, kind: type[Shop], **options: Any) -> None:
         for name in names:
@@ -98,17 +83,15 @@ class Shops(dict[str, Any]):
 
 @pytest.fixture
 async def shops(tmp_path: Path) -> AsyncIterator[Shops]:
-    with closing(PortReservation()) as ports:
-        shops = Shops(tmp_path, ports)
+    async with Shops.at(tmp_path, serves=True) as shops:
         yield shops
-        await shops.stop("".join(shops))
-        await until(lambda: member_in(tmp_path / "a") is None)
+    await until(lambda: member_in(tmp_path / "a") is None)
 
 
 async def test_a_snapshot_of_a_new_cluster_waits_for_the_first_build(shops: Shops) -> None:
     await shops.start("abc", Shop, waits=False)
-    await asyncio.gather(*(each.snapshot() for each in shops.values()))
-    assert {each.status().machine.build.in_force for each in shops.values()} == {"Shop"}
+    await asyncio.gather(*(each.snapshot() for each in shops.running.values()))
+    assert {each.status().machine.build.in_force for each in shops.running.values()} == {"Shop"}
 
 
 async def test_a_canary_serves_with_the_logic_of_the_build_in_force(shops: Shops) -> None:
@@ -134,7 +117,7 @@ async def test_a_canary_serves_with_the_logic_of_the_build_in_force(shops: Shops
 
 async def test_sessions_locks_workers_watches_and_clients_carry_on_across_the_switch(shops: Shops) -> None:
     await shops.with_canary()
-    async with oarlock.connect(Shop(), shops.serve["a"], request_timeout=PATIENCE) as client:
+    async with oarlock.connect(Shop(), shops.urls["a"], request_timeout=PATIENCE) as client:
         callers = shops["a"], shops["c"], client
         ready, switched = asyncio.Barrier(len(callers) + 1), asyncio.Event()
 
@@ -170,7 +153,7 @@ async def test_a_blocking_member_forwards_and_keeps_its_lock_across_the_switch(s
     await shops.start("abc", Shop)
     await shops.stop("a")
     loop = asyncio.get_running_loop()
-    place = {"name": "a", "data_dir": shops.directory / "a", "initial_cluster": shops.urls}
+    place = {"name": "a", "data_dir": shops.directory / "a", "initial_cluster": shops.peers}
 
     def use() -> list[tuple[int, str]]:
         replica = oarlock.sync.Replica(NewShop(), **place, build="NewShop", request_timeout=PATIENCE)
@@ -357,8 +340,10 @@ async def test_a_declared_version_migrates_once_after_the_switch(shops: Shops, o
     await shops.start("abc", Shop, **options)
     await shops["a"].submit(Shop.sell, 1)
     await shops.deploy("abc", MigratedShop, **options)
-    await until(lambda: all(each.status().machine.version == 2 for each in shops.values()))
-    assert [await each.query(Shop.sold) for each in shops.values()] == [[(1, "Shop"), (0, "migrated")]] * 3
+    await until(lambda: all(each.status().machine.version == 2 for each in shops.running.values()))
+    assert [await each.query(Shop.sold) for each in shops.running.values()] == [
+        [(1, "Shop"), (0, "migrated")]
+    ] * 3
 
 
 async def test_a_log_with_builds_can_be_replayed_but_not_silently_with_other_effects(shops: Shops) -> None:
@@ -382,7 +367,7 @@ async def test_another_build_restores_a_backup(shops: Shops) -> None:
     await shops["a"].submit(Shop.sell, 1)
     await shops["a"].backup(backup := shops.directory / "backup")
     await shops.stop("a")
-    oarlock.restore(backup, shops.directory / "restored", name="a", initial_cluster={"a": shops.urls["a"]})
+    oarlock.restore(backup, shops.directory / "restored", name="a", initial_cluster={"a": shops.url("a")})
     await shops.start("a", NewShop, data_dir=shops.directory / "restored")
     await shops["a"].submit(Shop.sell, 2)
     assert await shops["a"].query(Shop.sold) == [(1, "Shop"), (2, "NewShop")]
@@ -399,7 +384,7 @@ async def test_a_cluster_adopts_a_build_even_without_automatic_upgrades(shops: S
 
 @pytest.mark.processes
 async def test_a_shared_member_restarts_with_the_build_of_its_workers_and_forwards(shops: Shops) -> None:
-    shops.names = "abc"
+    shops.found("abc")
     await asyncio.gather(shops.start("a", Shop, shared=True), shops.start("bc", Shop))
     old_worker = shops["a"]
     await shops.start("a", Shop, shared=True, build="next")

@@ -63,7 +63,7 @@ async def sell(shops):
     async with await shops["a"].session() as session:
         for _ in range(SALES):
             await session.submit(Till.sell)
-    for each in shops.values():
+    for each in shops.running.values():
         await each.query(Till.sold)
 
 

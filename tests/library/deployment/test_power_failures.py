@@ -52,7 +52,7 @@ async def cut_power(shops: Any, names: str, boot_id: Path) -> None:
 
 
 async def until_all_say(shops: Any, text: str) -> None:
-    await until(lambda: all(text in each.health().reason for each in shops.values()))
+    await until(lambda: all(text in each.health().reason for each in shops.running.values()))
 
 
 @pytest.mark.parametrize("names", ["a", "abc"])
@@ -65,7 +65,7 @@ async def test_an_edit_waits_for_the_previous_code_also_after_further_restarts(s
         await until_all_say(shops, "Otherwise, the previous code has to run once more")
         await stop()
     await shops.start("a", bank(), build=None)
-    await until(lambda: all(each.health() for each in shops.values()))
+    await until(lambda: all(each.health() for each in shops.running.values()))
     await shops.deploy("a", bank(fee=1), build=None)
     assert await deposit(shops["a"]) == 199
 

@@ -51,17 +51,17 @@ async def test_a_migration_is_rehearsed_once_whoever_goes_on(shops, monkeypatch)
     await shops.start("abc", Notes, **STABLE)
     await shops.deploy("a", TaggedNotes, **STABLE)
     await shops.deploy("b", TaggedNotes, waits=False, **STABLE)
-    async with oarlock.connect(Notes, shops.serve["c"]) as client:
+    async with oarlock.connect(Notes, shops.urls["c"]) as client:
 
         async def callers_hear_of_it() -> None:
-            calls = (each.within(1.5).submit(Notes.add) for each in (*shops.values(), client))
+            calls = (each.within(1.5).submit(Notes.add) for each in (*shops.running.values(), client))
             for error in await asyncio.gather(*calls, return_exceptions=True):
                 assert "a migration is running" in str(error)
 
         await until(lambda: runs)
         await callers_hear_of_it()
         # The member that has rehearsed seems to be behind, as it does while the leader changes.
-        [first] = (each for each in shops.values() if roster_of(each).tracker.is_rehearsing)
+        [first] = (each for each in shops.running.values() if roster_of(each).tracker.is_rehearsing)
         monkeypatch.setattr(roster_of(first), "_condition", lambda: Condition.BEHIND)
         await callers_hear_of_it()
         may_end.release()
@@ -81,7 +81,7 @@ async def test_a_new_client_of_a_sole_member_hears_of_its_migration(shops) -> No
 
     async def has_heard() -> bool:
         with pytest.raises(oarlock.RequestTimeout) as raised:
-            async with oarlock.connect(TaggedNotes, shops.serve["a"], request_timeout=1) as client:
+            async with oarlock.connect(TaggedNotes, shops.urls["a"], request_timeout=1) as client:
                 await client.submit(Notes.add)
         return "a migration is running" in str(raised.value)
 

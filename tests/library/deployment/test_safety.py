@@ -152,5 +152,5 @@ async def test_an_overridden_query_has_the_same_answer_on_a_member_that_stands_b
     await shops.start("abc", DiscreetShop)
     await shops.deploy("a", DiscreetShop, build="next")
     await shops["b"].submit(Shop.sell, 1)
-    assert [await each.query(Shop.sold) for each in shops.values()] == [[(1, "")]] * 3
+    assert [await each.query(Shop.sold) for each in shops.running.values()] == [[(1, "")]] * 3
     assert shops["b"].peek(Shop.sold) == [(1, "")]

@@ -8,8 +8,8 @@ import pytest
 
 import oarlock
 from oarlock.library.deployment import switch
+from tests.harness.members import Members
 from tests.polling import PATIENCE, until
-from tests.sqlite.cluster import Cluster
 from tests.sqlite.test_leaders import runtime_of
 
 pytestmark = pytest.mark.slow
@@ -33,13 +33,12 @@ class MigratedShop(Shop, version=2):
 
 
 async def test_the_switch_is_proposed_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with AsyncExitStack() as stack:
-        cluster = Cluster(tmp_path, stack)
-        old = await cluster.start(Shop, build="old")
+    async with Members.at(tmp_path) as cluster, AsyncExitStack() as stack:
+        old = await cluster.launch_one(Shop, build="old")
         await old.submit(Shop.order, "before")
         await old.close()
         monkeypatch.setattr(switch, "_PROPOSAL_SECONDS", 0.2)
-        new = await cluster.start(MigratedShop, build="new")
+        new = await cluster.launch_one(MigratedShop, build="new")
         stack.callback(MAY_END.set)
         sequencer = runtime_of(new).sequencer
         await until(lambda: sequencer.is_migrating)

@@ -92,9 +92,9 @@ async def pay(replica: Any, euros: int = 1) -> float:
 
 async def found(shops, names: str = "abc", **options) -> None:
     await shops.start(names, Euros, **options)
-    await asyncio.gather(*(each.snapshot() for each in shops.values()))
+    await asyncio.gather(*(each.snapshot() for each in shops.running.values()))
     await pay(shops["a"])
-    await asyncio.gather(*(each.wait_for_leader() for each in shops.values()))
+    await asyncio.gather(*(each.wait_for_leader() for each in shops.running.values()))
 
 
 async def until_problem(replica: Any, text: str) -> None:
@@ -131,7 +131,7 @@ async def test_a_failed_upgrade_stalls_the_deployment_after_one_pause(shops, kin
     assert [await pay(shops[name], 0) for name in "abc" * 10] == [1] * 30
     assert (tenure_of(shops["c"]).number, tenure_of(shops["c"]).build) == (before + 2, "Euros")
     assert [bool(shops[name].health()) for name in "abc"] == [True, False, True]
-    assert "exactly one euro" in str(diagnose({name: each.status() for name, each in shops.items()}))
+    assert "exactly one euro" in str(diagnose({name: each.status() for name, each in shops.running.items()}))
     assert "in validate" in caplog.text
 
 
@@ -150,10 +150,10 @@ async def test_a_rolling_deployment_follows_a_failure_on_all_members(shops, name
     await found(shops, names)
     await shops.stop(names)
     await shops.start(names, Broken, waits=False)
-    for each in shops.values():
+    for each in shops.running.values():
         await until_problem(each, "exactly one euro")
     # All members report the first failure, but each has yet to try the upgrade itself.
-    await until(lambda: all(tracker_of(each).failed_upgrade for each in shops.values()))
+    await until(lambda: all(tracker_of(each).failed_upgrade for each in shops.running.values()))
     await shops.deploy(names, kind)
     assert await pay(shops["a"]) == 2
 
@@ -231,7 +231,9 @@ async def test_an_operators_upgrade_waits_for_the_call_and_changes_nothing_if_it
     await shops.deploy("abc", Broken, auto_upgrade=False)
     with pytest.raises(oarlock.WrongVersion, match="exactly one euro"):
         await shops["a"].upgrade()
-    assert {(each.status().machine.version, each.machine.total) for each in shops.values()} == {(1, 1)}
+    assert {(each.status().machine.version, each.machine.total) for each in shops.running.values()} == {
+        (1, 1)
+    }
     await pay(shops["a"])
     assert await shops["a"].upgrade() == 2
     assert await shops["b"].query(Cents.read) == 101

@@ -10,7 +10,6 @@ import pytest
 import oarlock
 import oarlock.sync
 from oarlock.errors import ChangeReason
-from oarlock.node import replacement
 from oarlock.node.instance import MemberInstance
 from oarlock.storage import files
 from oarlock.tls.authority import Authority
@@ -31,24 +30,19 @@ async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
         yield fleet
 
 
-@pytest.fixture
-def _first_refusals_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replacement, "REJECTED_SECONDS", 0.0)
-
-
 async def test_ten_that_start_at_once_get_in_and_a_learner_takes_the_place_of_a_leader_that_leaves(
     fleet: Fleet,
 ) -> None:
     await fleet.start("abcdefghijk", election_timeout=2.0)
     await fleet["k"].submit(Counter.add, 5)
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
     assert (len(fleet["a"].members), len(fleet.voters("a"))) == (11, 5)
-    leader = await fleet.leader()
+    leader = (await fleet.leader()).name
     await fleet[leader].leave()
     assert fleet[leader].removed.done()
     await fleet[leader].leave()
     await fleet.stop(leader)
-    *_, writer, observer = fleet.members  # After an election, any voter may have been the leader.
+    *_, writer, observer = fleet.running  # After an election, any voter may have been the leader.
     await until(lambda: (len(fleet[observer].members), len(fleet.voters(observer))) == (10, 5))
     assert await fleet[writer].submit(Counter.add, 1) == 6
 
@@ -81,7 +75,6 @@ async def test_a_first_member_that_has_lost_its_data_starts_no_second_cluster(fl
     assert await fleet["d"].query(Counter.read) == 6
 
 
-@pytest.mark.usefixtures("_first_refusals_count")
 async def test_a_member_that_has_left_sends_newcomers_to_the_others(fleet: Fleet) -> None:
     await fleet.start("ab")
     await fleet.until_voters("ab")
@@ -119,7 +112,7 @@ async def test_read_only_and_demoted_members_stay_learners(fleet: Fleet) -> None
     await fleet.stop("bc")
     shutil.rmtree(fleet.directory / "c")
     await fleet.start("bce")
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
     assert fleet.voters("e") == "ae"
 
 
@@ -149,7 +142,6 @@ async def test_a_removed_member_stays_out_until_its_data_is_deleted(fleet: Fleet
     await fleet.until_voters("abc")
 
 
-@pytest.mark.usefixtures("_first_refusals_count")
 async def test_a_name_or_an_address_in_use_is_refused_and_so_is_a_member_that_does_not_ask(
     fleet: Fleet,
 ) -> None:
@@ -165,7 +157,6 @@ async def test_a_name_or_an_address_in_use_is_refused_and_so_is_a_member_that_do
     assert [each.id for each in fleet["a"].members] == [each.id for each in before]
 
 
-@pytest.mark.usefixtures("_first_refusals_count")
 async def test_beyond_loopback_a_member_adds_itself_only_if_it_is_authenticated(
     fleet: Fleet, tmp_path: Path
 ) -> None:

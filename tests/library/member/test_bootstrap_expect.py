@@ -102,7 +102,7 @@ async def test_an_empty_member_that_has_seen_data_does_not_found_when_dns_drops_
     await fleet.stop("bc")
 
     async def running(urls, environment):
-        return [*map(fleet.url, fleet.members)], {}
+        return [*map(fleet.url, fleet.running)], {}
 
     monkeypatch.setattr(lobby, "resolve", running)
     monkeypatch.setattr(lobby, "REMEMBER_SECONDS", 0.0)
@@ -185,7 +185,7 @@ async def test_a_member_that_has_lost_its_data_stays_out_of_a_cluster_with_anoth
 
 async def test_a_second_member_with_the_name_of_a_running_one_does_not_replace_it(fleet, caplog):
     await fleet.start("abc")
-    await until(lambda: not any(each.status().starting for each in fleet.members.values()))
+    await until(lambda: not any(each.status().starting for each in fleet.running.values()))
     before = fleet["a"].members
     starting = asyncio.create_task(fleet.start("d", name="c"))
     await until(lambda: starting.done() or "choose another name" in caplog.text)
@@ -263,14 +263,14 @@ async def test_a_dead_voter_without_a_successor_does_not_block_a_switch_of_versi
     await fleet["a"].submit(Counter.add, 7)
     await fleet.stop("abc")
     fleet.machine = Counter2
-    fleet.members["a"] = alone = fleet.make("a", auto_upgrade=is_automatic)
+    fleet.running["a"] = alone = fleet.make("a", auto_upgrade=is_automatic)
     await alone.start()
-    await until(lambda: len(alone._access.started().gone) == 2)
+    await until(lambda: len(alone._access.started().owner.gone()) == 2)
     assert "have not announced version 2" in alone._access._components.rollout.obstacle(2)
     await fleet.start("b", auto_upgrade=is_automatic)
-    follower = fleet["b" if await fleet.leader() == "a" else "a"]
+    follower = fleet["b" if (await fleet.leader()).name == "a" else "a"]
     if not is_automatic:
-        await until(lambda: len(follower._access.started().gone) == 1)
+        await until(lambda: len(follower._access.started().owner.gone()) == 1)
         # The restart has also begun a switch of builds, which makes an upgrade void until it is over.
         assert await comes_true(follower.upgrade, oarlock.Busy) == 2
     await until(lambda: follower.status().machine.version == 2)
@@ -301,7 +301,7 @@ async def test_a_learner_takes_the_vote_of_a_process_that_has_exited(fleet, heal
 
 async def test_members_say_which_votes_are_missing(fleet, caplog):
     await fleet.start("abc")
-    await until(lambda: not any(each.status().starting for each in fleet.members.values()))
+    await until(lambda: not any(each.status().starting for each in fleet.running.values()))
     await fleet.stop("c")
     assert "stops with its vote" not in caplog.text
     await fleet.stop("b")

@@ -10,9 +10,10 @@ import pytest
 import oarlock
 from oarlock import cli
 from oarlock.cli.tools import doctor
+from tests.harness.members import Members
 from tests.library import test_replica
 from tests.library.counters import counter_for
-from tests.library.test_replica import Counter, Team
+from tests.library.test_replica import Counter
 from tests.library.test_secret import OLD, alone, warnings_in
 from tests.polling import PATIENCE, eventually, until
 from tests.setups.setup import Setup
@@ -25,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 
 @contextlib.asynccontextmanager
-async def two_of_three(team: Team, **options: Any) -> AsyncIterator[oarlock.Replica[Counter]]:
+async def two_of_three(team: Members, **options: Any) -> AsyncIterator[oarlock.Replica[Counter]]:
     async with team.make("a", **options) as a, team.make("b", **options):
         await until(lambda: team.peers["b"] not in a.status().waiting)
         yield a
@@ -34,7 +35,7 @@ async def two_of_three(team: Team, **options: Any) -> AsyncIterator[oarlock.Repl
 @pytest.mark.parametrize("build", [None, "1"])
 @pytest.mark.parametrize("sqlite", [False, True])
 async def test_each_call_says_that_a_new_cluster_needs_the_third_member(
-    team: Team, build: str | None, sqlite: bool
+    team: Members, build: str | None, sqlite: bool
 ) -> None:
     team.machine = machine = counter_for(Setup(sqlite=sqlite), snapshots=True)
     async with two_of_three(team, build=build) as a:
@@ -52,8 +53,10 @@ async def test_each_call_says_that_a_new_cluster_needs_the_third_member(
 
 @pytest.mark.processes
 @pytest.mark.parametrize("build", [None, "1"])
-async def test_the_workers_of_a_shared_member_are_told_too(team: Team, build: str | None) -> None:
-    team.machine = machine = team.with_snapshots
+async def test_the_workers_of_a_shared_member_are_told_too(
+    team: Members, setup: Setup, build: str | None
+) -> None:
+    team.machine = machine = counter_for(setup, snapshots=True)
     async with team.make("a", build=build, shared=True) as a:
         hasty = a.within(0.2)
         for call in (lambda: hasty.submit(machine.add, 1), lambda: hasty.query(machine.read)):
@@ -68,7 +71,7 @@ async def test_the_workers_of_a_shared_member_are_told_too(team: Team, build: st
 
 
 async def test_a_newcomer_to_a_cluster_that_has_not_formed_is_not_told_of_a_majority(
-    team: Team, caplog: pytest.LogCaptureFixture
+    team: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     url = f"http://127.0.0.1:{team.ports.take()}"
     newcomer = team.make("d", initial_cluster=None, peer_url=url, join=[team.peers["a"]], add_self=True)
@@ -83,18 +86,18 @@ async def test_a_newcomer_to_a_cluster_that_has_not_formed_is_not_told_of_a_majo
         await newcomer.close()
 
 
-async def test_a_later_start_names_the_members_that_a_majority_lacks(team: Team) -> None:
-    await team.start("a", "b", "c")
-    await team.stop()
+async def test_a_later_start_names_the_members_that_a_majority_lacks(team: Members) -> None:
+    await team.start("abc")
+    await team.close()
     async with team.make("a") as a:
         with pytest.raises(oarlock.RequestTimeout, match=r"no majority .* no connection to b, c$"):
             await a.within(0.05).submit(Counter.add, 1)
 
 
-async def test_the_last_member_that_runs_names_those_that_are_down(team: Team) -> None:
-    a = await team.start("b", "c", "a")
+async def test_the_last_member_that_runs_names_those_that_are_down(team: Members) -> None:
+    a = await team.start("bca")
     for name in "bc":
-        await team.members[name].close()
+        await team.running[name].close()
     await until(lambda: not any(each.connection and each.connection.connected for each in a.status().peers))
     hasty = a.within(0.05)
     for call in (lambda: hasty.submit(Counter.add, 1), lambda: hasty.query(Counter.read)):
@@ -105,7 +108,7 @@ async def test_the_last_member_that_runs_names_those_that_are_down(team: Team) -
 @pytest.mark.parametrize("secret", [None, OLD])
 @pytest.mark.parametrize("scheme", ["http", "https"])
 async def test_the_doctor_at_a_peer_port_is_sent_to_the_monitoring_port(
-    team: Team,
+    team: Members,
     secret: str | None,
     scheme: str,
     caplog: pytest.LogCaptureFixture,

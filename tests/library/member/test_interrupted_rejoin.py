@@ -34,7 +34,7 @@ async def test_an_interrupted_rejoin_of_a_restored_cluster_continues(tmp_path, m
                 # With `join`, the start waits for the new ID, however slowly the others reply.
                 await fleet.start("c", initial_cluster=None, join=peers["a"], peer_url=peers["c"])
         await fleet.stop("abc")  # No leader sends it data while it starts.
-        fleet.members["c"] = fleet.make("c")
+        fleet.running["c"] = fleet.make("c")
         await fleet["c"].start()
         await fleet.start("ab")
         assert await fleet["c"].query(Counter.read) == 7

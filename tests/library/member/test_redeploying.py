@@ -13,7 +13,7 @@ import oarlock
 from oarlock.host.addresses import Address
 from oarlock.library.member.argument_warnings import warn_if_loopback
 from oarlock.library.member.monitoring import check_health
-from oarlock.node import replacement, vetting, waiting
+from oarlock.node import vetting, waiting
 from oarlock.raft import pauses
 from tests.library.fleet import Counter, fleet_in
 from tests.polling import PATIENCE, until, until_started
@@ -22,8 +22,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-async def fleet(tmp_path: Path, monkeypatch):
-    monkeypatch.setattr(replacement, "REJECTED_SECONDS", 0.2)
+async def fleet(tmp_path: Path):
     async with fleet_in(tmp_path) as fleet:
         yield fleet
 
@@ -76,7 +75,7 @@ async def test_a_joiner_with_another_token_is_refused_even_by_a_member_that_name
 async def test_members_return_at_new_addresses(fleet, moving):
     await fleet.start("abc")
     await fleet.until_voters("abc")
-    await until(lambda: not any(each.status().starting for each in fleet.members.values()))
+    await until(lambda: not any(each.status().starting for each in fleet.running.values()))
     await fleet.stop(moving)
     fleet.places = {name: name.upper() for name in moving}
     await fleet.start(moving, add_self=True)
@@ -181,7 +180,7 @@ async def test_members_without_disks_survive_restarts_that_wait_only_for_the_sig
     await fleet["a"].submit(Counter.add, 7)
     for name in "abc":
         await fleet.stop(name)
-        fleet.members[name] = member = fleet.make(name)
+        fleet.running[name] = member = fleet.make(name)
         await member.start()
         while not (
             member.health()
@@ -250,7 +249,7 @@ async def test_a_wiped_member_rejoins_at_its_first_start_although_the_replies_ar
 ):
     fleet.initial = "abc"
     await fleet.start("abc")
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
     assert await fleet["c"].submit(Counter.add, 7) == 7
     await fleet.stop("c")
     shutil.rmtree(tmp_path / "c")

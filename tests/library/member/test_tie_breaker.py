@@ -9,9 +9,10 @@ import pytest
 
 import oarlock
 import oarlock.sync
+from tests.harness.members import Members
 from tests.library import test_replica
 from tests.library.test_leadership import Work
-from tests.library.test_replica import Counter, Team
+from tests.library.test_replica import Counter
 from tests.library.test_secret import Book, warnings_in
 from tests.polling import PATIENCE, comes_true, until, until_started
 
@@ -21,7 +22,7 @@ team = test_replica.team
 QUICK = {"election_timeout": 0.25, "heartbeat_interval": 0.025}
 
 
-def alone(team: Team) -> dict[str, Any]:
+def alone(team: Members) -> dict[str, Any]:
     peers = {"a": team.peers["a"]}
     return {
         "name": "a",
@@ -36,7 +37,7 @@ def alone(team: Team) -> dict[str, Any]:
 
 @pytest.mark.slow
 async def test_an_election_needs_no_class_and_draws_no_warning(
-    team: Team, caplog: pytest.LogCaptureFixture
+    team: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     tokens = []
     for _ in range(2):
@@ -53,7 +54,7 @@ async def test_an_election_needs_no_class_and_draws_no_warning(
 
 
 @pytest.mark.slow
-async def test_the_log_of_an_election_is_bounded(team: Team) -> None:
+async def test_the_log_of_an_election_is_bounded(team: Members) -> None:
     policy = oarlock.SnapshotPolicy(entries=10, ratio=0, trailing_entries=4)
     async with oarlock.Replica(**alone(team), snapshots=policy) as replica:
         while replica.status().applied_index < 100:
@@ -66,7 +67,7 @@ async def test_the_log_of_an_election_is_bounded(team: Team) -> None:
 
 
 @pytest.mark.slow
-async def test_a_class_can_be_added_to_an_election_but_not_omitted_afterwards(team: Team) -> None:
+async def test_a_class_can_be_added_to_an_election_but_not_omitted_afterwards(team: Members) -> None:
     async with oarlock.Replica(**alone(team)) as election:
         await election.wait_for_leader()
         await election.snapshot()
@@ -85,16 +86,16 @@ async def test_a_class_can_be_added_to_an_election_but_not_omitted_afterwards(te
 
 @pytest.mark.slow
 async def test_a_tie_breaker_with_the_longest_log_leads_only_until_the_other_member_has_caught_up(
-    team: Team, caplog: pytest.LogCaptureFixture
+    team: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    team.members["c"] = team.make("c", tie_breaker=True, **QUICK)
-    await team.members["c"].start()
-    await team.start("a", "b", **QUICK)
-    await team.members.pop("b").close()
-    session = await team.members["a"].session()
+    team.running["c"] = team.make("c", tie_breaker=True, **QUICK)
+    await team.running["c"].start()
+    await team.start("ab", **QUICK)
+    await team.running.pop("b").close()
+    session = await team.running["a"].session()
     for _ in range(20):
         await session.submit(Counter.add, 1)
-    await team.members.pop("a").close()
+    await team.running.pop("a").close()
 
     caplog.clear()
     caplog.set_level(logging.INFO)
@@ -102,19 +103,19 @@ async def test_a_tie_breaker_with_the_longest_log_leads_only_until_the_other_mem
     task = work.offer(await team.start("b", **QUICK))
     await until(lambda: work.by == "b")
     assert "this tie-breaker transfers the leadership to b" in caplog.text
-    assert await team.members["b"].query(Counter.read) == 20
+    assert await team.running["b"].query(Counter.read) == 20
     task.cancel()
     await asyncio.wait([task])
 
 
 @pytest.mark.slow
-async def test_two_tie_breakers_do_not_keep_the_leadership_between_them(team: Team) -> None:
+async def test_two_tie_breakers_do_not_keep_the_leadership_between_them(team: Members) -> None:
     """Each member takes a turn at running the job, so the order of the IDs cannot matter."""
     for worker in "abc":
         for name in "abc":
-            team.members[name] = team.make(name, tie_breaker=name != worker, **QUICK)
-            await team.members[name].start()
-        replica, other = team.members[worker], "abc".replace(worker, "")[0]
+            team.running[name] = team.make(name, tie_breaker=name != worker, **QUICK)
+            await team.running[name].start()
+        replica, other = team.running[worker], "abc".replace(worker, "")[0]
         async with asyncio.timeout(PATIENCE):
 
             async def hand_over(replica: oarlock.Replica[Counter] = replica, other: str = other) -> None:
@@ -123,10 +124,10 @@ async def test_two_tie_breakers_do_not_keep_the_leadership_between_them(team: Te
 
             await comes_true(hand_over, oarlock.RequestError, oarlock.ChangeRefused)
             await until(lambda replica=replica: replica.is_leader)
-        await team.stop()
+        await team.close()
 
 
-def test_a_tie_breaker_has_no_priority_and_runs_no_job(team: Team) -> None:
+def test_a_tie_breaker_has_no_priority_and_runs_no_job(team: Members) -> None:
     with pytest.raises(oarlock.UsageError, match="cannot have a priority"):
         oarlock.Replica(**alone(team), tie_breaker=True, priority=1)
     with pytest.raises(oarlock.UsageError, match="run the job on the other members"):
@@ -136,10 +137,12 @@ def test_a_tie_breaker_has_no_priority_and_runs_no_job(team: Team) -> None:
 
 
 @pytest.mark.slow
-async def test_a_tie_breaker_does_not_return_the_leadership_to_the_member_that_gave_it_up(team: Team) -> None:
-    team.members = {name: team.make(name, tie_breaker=name == "c") for name in "abc"}
-    await asyncio.gather(*(member.start() for member in team.members.values()))
-    await until_started(team.members.values())
+async def test_a_tie_breaker_does_not_return_the_leadership_to_the_member_that_gave_it_up(
+    team: Members,
+) -> None:
+    team.running = {name: team.make(name, tie_breaker=name == "c") for name in "abc"}
+    await asyncio.gather(*(member.start() for member in team.running.values()))
+    await until_started(team.running.values())
 
     async def is_passed_on() -> None:
         giver = await team.leader()
@@ -155,7 +158,7 @@ async def test_a_tie_breaker_does_not_return_the_leadership_to_the_member_that_g
 
 
 @pytest.mark.slow
-async def test_a_tie_breaker_without_the_class_of_its_cluster_stops_and_says_so(team: Team) -> None:
+async def test_a_tie_breaker_without_the_class_of_its_cluster_stops_and_says_so(team: Members) -> None:
     first = await team.start("a", initial_cluster={"a": team.peers["a"]})
     await first.submit(Counter.add, 1)
     await first.add_member("c", team.peers["c"], learner=True)

@@ -14,8 +14,8 @@ import oarlock
 from oarlock.library.member.timer_host import MemberTimers
 from oarlock.library.member.timers import QUERY_SHARE
 from oarlock.raft import Raft
+from tests.harness.members import Members
 from tests.library.fleet import fleet_in
-from tests.library.remote.office import Members
 from tests.polling import PATIENCE, eventually, until
 from tests.setups.setup import Setup
 from tests.test_docs import ROOT, blocks
@@ -173,6 +173,7 @@ class Books(oarlock.SqliteMachine):
 
 
 @pytest.mark.usefixtures("short_timeout")
+@pytest.mark.real_time  # The timer goes by the time of day.
 async def test_a_timer_waits_for_a_slow_call_and_logs_its_exception(caplog: pytest.LogCaptureFixture) -> None:
     async with fleet_in(None) as fleet:
         fleet.machine = Books
@@ -252,6 +253,7 @@ class Owner(oarlock.StateMachine):
         self.left, self.right = SlowLeases(), SlowLeases()
 
 
+@pytest.mark.real_time  # On virtual time, no query is slow.
 async def test_the_slow_queries_of_two_parts_share_a_tenth_of_the_time() -> None:
     async with fleet_in(None) as fleet:
         fleet.machine = Owner

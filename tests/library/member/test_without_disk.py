@@ -73,8 +73,8 @@ async def test_initial_members_that_restart_together_start_no_cluster_beside_tho
 
 async def test_four_of_five_start_no_cluster_while_the_fifth_may_have_the_state(fleet: Fleet) -> None:
     fleet.initial = "abcde"
-    fleet.members = {name: fleet.make(name, secret=SECRET) for name in "abcd"}
-    await asyncio.gather(*(member.start() for member in fleet.members.values()))
+    fleet.running = {name: fleet.make(name, secret=SECRET) for name in "abcd"}
+    await asyncio.gather(*(member.start() for member in fleet.running.values()))
     waits = f"needs all five initial members. It waits for e at {fleet.url('e')}"
 
     def waits_only_for_e() -> bool:

@@ -17,6 +17,7 @@ from oarlock.host.concurrency.relay import relay
 from oarlock.library.named.state import channels, consumer_commands
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
+from tests.library.remote.office import until_waiting
 from tests.library.remote.test_guides import output_of, programs
 from tests.library.remote.test_interruptions import at_every_step
 from tests.polling import PATIENCE, eventually, until
@@ -116,7 +117,7 @@ async def test_a_wait_covers_all_sources_and_follows_changes_from_other_tasks(cl
     await two.put("early")
     async with await client.consumer(one) as consumer:
         taking = asyncio.ensure_future(consumer.take())
-        await members.until_waiting(1)
+        await until_waiting(members, 1)
         with pytest.raises(oarlock.UsageError, match="another `take`"):
             await consumer.take()
         await consumer.add(two)
@@ -127,7 +128,7 @@ async def test_a_wait_covers_all_sources_and_follows_changes_from_other_tasks(cl
         assert await news.broadcast("hello") == 1
         assert items(await taking) == ["hello"]
         taking = asyncio.ensure_future(consumer.take())
-        await members.until_waiting(1)
+        await until_waiting(members, 1)
         await consumer.ack(early.token)
         assert items(await taking) == ["beyond the prefetch"]
         await consumer.remove(one)
@@ -164,11 +165,11 @@ async def test_only_as_many_consumers_wake_as_there_are_jobs(client, members, su
     for each in consumers:
         assert await each.take(0) == []
     takes = [asyncio.ensure_future(each.take()) for each in consumers]
-    await members.until_waiting(16)
+    await until_waiting(members, 16)
     submitted.clear()
     await shared.put_many([1, 2])
     await until(lambda: sum(each.done() for each in takes) == 2)
-    await members.until_waiting(12)
+    await until_waiting(members, 12)
     assert 2 <= submitted.count("consumer_take") <= 4  # Others are woken if a claim takes very long.
     for each in consumers:
         each.wake()

@@ -159,6 +159,7 @@ async def test_a_time_limit_also_cancels_the_block_while_a_renewal_hangs(client,
         await asyncio.wait_for(work(), PATIENCE)
 
 
+@pytest.mark.real_time  # A handler blocks the loop until its time is up.
 async def test_a_time_limit_cancels_the_block_and_counts_as_an_attempt(client):
     queue = client.queue("q", str)
     await queue.put_many(["hangs", "blocks", "quick"])

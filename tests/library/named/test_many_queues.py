@@ -14,6 +14,7 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
 from oarlock.library.serving import queue_lists, waits
 from oarlock.library.serving.reads import Reads
+from tests.library.remote.office import until_waiting
 from tests.polling import PATIENCE, until
 
 FEW, MANY = 4, 12
@@ -76,7 +77,7 @@ async def test_a_job_costs_no_work_for_the_empty_queues(client, members, work):
         done = []
         for number in range(-1, jobs):
             taking = asyncio.ensure_future(consumer.take(ack=done))
-            await members.until_waiting(len(queues) + 1)
+            await until_waiting(members, len(queues) + 1)
             if number == 0:
                 work.clear()
             await queues[number].put(number)
@@ -175,7 +176,7 @@ async def test_a_job_wakes_one_worker_among_consumers_and_jobs(client, members, 
     for each in consumers:
         await each.take(0)
     workers = [asyncio.ensure_future(each) for each in (take_as_a_job(), *(c.take() for c in consumers))]
-    await members.until_waiting(2 * MANY)
+    await until_waiting(members, 2 * MANY)
     assert len(members.running["a"]._access.frontend.waits.workers["q0"].waiters) == 3
     work.clear()
     for count in (1, 2, 3):
@@ -193,7 +194,7 @@ async def test_a_message_ends_the_same_wait_even_if_it_has_come_before(client, m
         await news.broadcast("before")
         assert items(await consumer.take()) == ["before"]
         taking = asyncio.ensure_future(consumer.take())
-        await members.until_waiting(MANY + 1)
+        await until_waiting(members, MANY + 1)
         await news.broadcast("during")
         assert items(await taking) == ["during"]
 
@@ -212,7 +213,7 @@ async def test_a_member_forgets_old_lists_but_not_their_waiters(client, members,
     queues, waiting = queues_of(client), members.running["a"]._access.frontend.waits
     async with await client.consumer(*queues, ttl=LONG) as consumer:
         taking = asyncio.ensure_future(consumer.take())
-        await members.until_waiting(MANY)
+        await until_waiting(members, MANY)
         monkeypatch.setattr(queue_lists, "_KEPT_SECONDS", 0.0)
         await client._access.wait(ready_queues_call(["other"]), b"", False, PATIENCE)
         await queues[7].put(7)

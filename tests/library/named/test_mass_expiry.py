@@ -8,6 +8,7 @@ import oarlock
 from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine.built_in.cleanup import STEP
+from tests.library.remote.office import until_waiting
 from tests.polling import comes_true
 
 
@@ -30,7 +31,7 @@ async def test_watchers_see_the_expiry_and_an_idle_cluster_frees_the_keys(member
     await pages.submit(Dict.set, -1, 2)
     of_key, of_size = pages.watch(Dict.get, 7), pages.watch(Dict.size)
     woken = asyncio.gather(of_key.wait_while(1, 60), of_size.wait_while(10 * STEP + 1, 60))
-    await members.until_waiting(2)
+    await until_waiting(members, 2)
     await client.submit(Cache.warm, 10 * STEP, 0.2)
     assert await woken == [None, 1]
 

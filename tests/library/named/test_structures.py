@@ -32,6 +32,7 @@ from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.machine.encoding.incremental import freeze
 from oarlock.machine.values.calls import encode_call, spec_of
 from oarlock.sync.in_memory import InMemoryMember
+from tests.library.remote.office import record_evaluations, until_waiting
 from tests.library.remote.test_parts import Shop
 from tests.machine.built_in.expiry_histories import named_value
 from tests.polling import PATIENCE
@@ -202,9 +203,9 @@ async def test_a_command_wakes_only_the_callers_of_its_name_and_key(members, mon
     await asyncio.gather(*map(anext, watches))
     calls = *map(anext, watches), take(mail), take(client.queue("sms", Mail))
     a, b, everything, other, worker, idle = map(asyncio.ensure_future, calls)
-    await members.until_waiting(6)
+    await until_waiting(members, 6)
     with monkeypatch.context() as patch:
-        evaluated = members.record_evaluations(patch)
+        evaluated = record_evaluations(members, patch)
         await flags.set("a", 1)
         assert (await a, await everything, len(evaluated)) == (1, {"b": 0, "a": 1}, 2)
     await flags.set("b", 0, ttl=0.01)
@@ -220,9 +221,9 @@ async def test_a_watch_of_several_keys_is_only_evaluated_for_those(members, monk
     watch = flags.watch_many(["a", "b", "a"])
     assert await anext(watch) == {"a": 1}
     changed = asyncio.ensure_future(anext(watch))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     with monkeypatch.context() as patch:
-        evaluated = members.record_evaluations(patch)
+        evaluated = record_evaluations(members, patch)
         await flags.set("other", 1)
         await flags.set("b", 2)
         assert (await changed, len(evaluated)) == ({"a": 1, "b": 2}, 1)

@@ -20,6 +20,7 @@ from oarlock.library.named.state.steps import LoggedStep
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.values.calls import encode_call
 from oarlock.raft.types import EntryKind
+from tests.library.remote.office import record_evaluations, until_waiting
 from tests.polling import PATIENCE
 
 cluster = sync.connect(request_timeout=PATIENCE)
@@ -398,8 +399,8 @@ async def test_a_transaction_wakes_the_callers_of_all_that_it_changes_and_no_oth
     watches = flags.watch("b"), flags.watch("a"), flags.watch_all(), counts.watch("a"), tags.watch("a")
     await asyncio.gather(*map(anext, watches))
     idle, *woken = map(asyncio.ensure_future, (*map(anext, watches), *map(take, queues)))
-    await members.until_waiting(7)
-    evaluated = members.record_evaluations(monkeypatch)
+    await until_waiting(members, 7)
+    evaluated = record_evaluations(members, monkeypatch)
     with pytest.raises(ConditionFailed):
         await write(1)
     assert (await flags.size(), evaluated) == (0, [])

@@ -8,7 +8,8 @@ import pytest
 from oarlock import sync
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.recipes import late_releases
-from tests.library.remote.office import Members, Office
+from tests.harness.members import Members
+from tests.library.remote.office import Office
 from tests.polling import PATIENCE, until
 
 pytestmark = pytest.mark.slow

@@ -18,8 +18,9 @@ from oarlock.machine import at
 from oarlock.machine.built_in import lock_table
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.server.processes import HOST
+from tests.harness.members import Members
 from tests.library.counters import SqliteCounter
-from tests.library.remote.office import Members, Office
+from tests.library.remote.office import Office, record_evaluations, until_waiting
 from tests.polling import PATIENCE, eventually, insist
 from tests.setups.marks import in_process, local_state, plain_only
 from tests.setups.setup import Setup
@@ -54,9 +55,9 @@ async def test_waiters_get_a_lock_in_order_with_one_entry_per_handover(
         tasks = []
         for number in range(5):
             tasks.append(asyncio.create_task(wait(number)))
-            await members.until_waiting(number + 1)
+            await until_waiting(members, number + 1)
         tasks.pop(1).cancel()
-        await members.until_waiting(4)
+        await until_waiting(members, 4)
         for timeout in (0, 0.01):
             with pytest.raises(oarlock.RequestTimeout, match="'door' is held by others"):
                 await locks.lock("door", timeout=timeout).__aenter__()
@@ -84,7 +85,7 @@ async def test_a_semaphore_admits_as_many_as_it_has_permits(handle: Any, members
             await leave.wait()
 
     tasks = [asyncio.create_task(use()) for _ in range(5)]
-    await members.until_waiting(3)
+    await until_waiting(members, 3)
     with pytest.raises(oarlock.CommandFailed, match="in use with 2 permits, not 1"):
         await handle.lock("pool").__aenter__()
     assert len(inside) == 2
@@ -149,11 +150,11 @@ async def test_a_watch_yields_each_different_result(handle: Any, members: Member
     key, total = settings.watch(Dict.get, "a"), handle.watch(Office.total)
     assert (await anext(key), await anext(total)) == (None, 0)
     next_key, next_total = asyncio.create_task(anext(key)), asyncio.create_task(anext(total))
-    await members.until_waiting(2)
+    await until_waiting(members, 2)
     await hits.submit(Counter.add, "b", 5)
     assert await next_total == 5
     next_total = asyncio.create_task(anext(total))
-    await members.until_waiting(2)
+    await until_waiting(members, 2)
     await handle.submit(Office.spend, "b", 1)
     assert (await next_total, next_key.done()) == (4, False)
     await settings.submit(Dict.update, {"a": 1})
@@ -162,11 +163,11 @@ async def test_a_watch_yields_each_different_result(handle: Any, members: Member
     await settings.submit(Dict.set, "a", 3)
     assert await anext(key) == 3
     abandoned = asyncio.create_task(anext(key))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     abandoned.cancel()
-    await members.until_waiting(0)
+    await until_waiting(members, 0)
     waiting = asyncio.create_task(anext(key))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     await handle.close()
     with pytest.raises(oarlock.Stopped):
         await waiting
@@ -181,8 +182,8 @@ async def test_a_command_only_reevaluates_the_watches_of_its_key(
     watches = [settings.watch(Dict.get, str(number)) for number in range(50)]
     await asyncio.gather(*map(anext, watches))
     tasks = [asyncio.create_task(anext(each)) for each in watches]
-    await members.until_waiting(50)
-    evaluated = members.record_evaluations(monkeypatch)
+    await until_waiting(members, 50)
+    evaluated = record_evaluations(members, monkeypatch)
     await replica.part(replica.machine.hits).submit(Counter.add, "7")
     await settings.submit(Dict.set, "7", 1)
     assert await tasks[7] == 1
@@ -219,7 +220,7 @@ async def test_an_item_wakes_one_of_many_workers(handle: Any, members: Members, 
             return job.item
 
     tasks = [asyncio.create_task(work()) for _ in range(20)]
-    await members.until_waiting(20)
+    await until_waiting(members, 20)
     assert "jobs.get" not in adapter.last_run
     await jobs.submit(Queue.put, "x", delay=0.02)
     [done], pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -513,6 +514,7 @@ async def test_a_watch_beyond_a_limit_raises(members: Members, monkeypatch: Any,
 
 
 @in_process
+@pytest.mark.real_time  # Virtual time has no suspends.
 async def test_a_lock_is_lost_after_a_suspend_and_is_not_renewed(members: Members, monkeypatch: Any) -> None:
     replica, real = await members.start(), time.clock_gettime
     monkeypatch.setattr(clock, "_suspended", 0.0, raising=False)
@@ -567,7 +569,7 @@ async def test_a_subclass_keeps_its_topics_unless_it_overrides_a_method(
     await replica.submit(Dict.set, "a", 1)
     assert await replica.watch(Dict.get, "a").wait_while(1, 0.01) == 1
     waiting = asyncio.create_task(replica.watch(Dict.get, "a").wait_while(1, PATIENCE))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     assert list(replica._access.frontend.waits._watches.index[""]) == [("a",) if keyed else None]
     await replica.submit(*((Dict.pop, "a") if keyed else (Dict.setdefault, "b", 2)))
     assert await waiting is None

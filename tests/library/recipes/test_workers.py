@@ -15,6 +15,7 @@ import oarlock
 from oarlock.batteries import Queue
 from oarlock.library.member import abandoned_jobs
 from oarlock.library.recipes.verdicts import label_of
+from tests.library.remote.office import until_waiting
 from tests.polling import PATIENCE
 from tests.setups.marks import local_state, plain_only
 
@@ -97,7 +98,7 @@ async def test_stop_finishes_the_current_item_and_wakes_idle_workers(members):
         await replica.submit(Queue.put, "second")
 
     running = asyncio.gather(worker.run(handle), worker.run(handle))
-    await members.until_waiting(2)
+    await until_waiting(members, 2)
     await replica.submit(Queue.put, "first")
     await asyncio.wait_for(running, PATIENCE / 2)
     task = await replica.submit(Queue.get)
@@ -184,14 +185,13 @@ async def test_sigterm_costs_no_attempt(members, way, code, finishes):
 async def test_sigterm_ends_an_idle_worker(members):
     await members.start(kind=Queue[str])
     worker = await start_worker(members, "default")
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     worker.terminate()
     await asyncio.wait_for(worker.communicate(), PATIENCE / 2)
     assert worker.returncode == -signal.SIGTERM
 
 
-async def test_closing_a_client_waits_for_the_release_of_a_cancelled_job(members, monkeypatch):
-    monkeypatch.setattr("oarlock.library.handle.ABANDON_SECONDS", PATIENCE)
+async def test_closing_a_client_waits_for_the_release_of_a_cancelled_job(members):
     replica = await members.start(kind=Queue[str])
     await replica.submit(Queue.put, "x")
 

@@ -1,14 +1,13 @@
 """The fixture `members`."""
 
 from collections.abc import AsyncIterator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from oarlock.server.processes import PortReservation
 from oarlock.storage import files
-from tests.library.remote.office import Members
+from tests.harness.members import Members
+from tests.library.remote.office import Office
 from tests.setups.setup import Setup
 
 
@@ -17,7 +16,5 @@ async def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, setup: Setup)
     for name in ("write_through", "fdatasync"):  # the disk may be busy for longer than an election timeout
         monkeypatch.setattr(files.RealFile, name, getattr(files.UnsyncedFile, name))
     monkeypatch.setattr(files.RealFiles, "sync_dir", files.UnsyncedFiles.sync_dir)
-    with closing(PortReservation()) as ports:
-        members = Members(tmp_path, ports)
+    async with Members.at(tmp_path, Office, serves=True) as members:
         yield members
-        await members.close()

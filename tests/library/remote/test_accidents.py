@@ -16,8 +16,11 @@ from oarlock.batteries import Counter, Queue
 from oarlock.library.versions import features
 from oarlock.server.processes import HOST
 from oarlock.transport import parse_peer_url
-from tests.library.remote.office import Members, Office
+from tests.harness.members import Members
+from tests.library.remote.office import Office
 from tests.polling import PATIENCE, eventually
+
+pytestmark = pytest.mark.real_time  # These tests use blocking clients.
 
 
 class Driver:
@@ -93,7 +96,7 @@ async def test_an_unrelated_cluster_is_noticed_although_a_majority_has_answered_
 ):
     monkeypatch.setattr("oarlock.library.remote.protocol.conversation.SILENCE_SECONDS", PATIENCE)
     await start(members, "ab")
-    other = Members(members.directory / "other", members.ports)
+    other = Members(members.directory / "other", members.ports, Office, serves=True)
     try:
         await start(other)
         async with Proxy(other.urls["a"]) as late:

@@ -21,7 +21,8 @@ from oarlock.machine.values.calls import encode_call
 from oarlock.runtime.runtime import Runtime
 from oarlock.tls.authority import Authority
 from oarlock.transport import parse_peer_url
-from tests.library.remote.office import Members, Office, Overdrawn
+from tests.harness.members import Members
+from tests.library.remote.office import Office, Overdrawn
 from tests.polling import PATIENCE, eventually
 from tests.setups.marks import executes, in_process, local_state, plain_only
 from tests.setups.setup import Setup

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 import oarlock
+from tests.harness.members import Members
 from tests.library.remote import test_exceptions
-from tests.library.remote.office import Members
 from tests.library.remote.test_exceptions import EXCEPTIONS, described
 from tests.setups.marks import plain_only
 from tests.setups.setup import Setup

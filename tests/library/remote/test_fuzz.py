@@ -17,7 +17,8 @@ from oarlock.library.remote.messages import Connect, Heartbeat, decode_response,
 from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.transport import parse_peer_url
 from oarlock.wire.framing import FrameKind, FrameReader, encode_frame
-from tests.library.remote.office import Members, Office
+from tests.harness.members import Members
+from tests.library.remote.office import Office
 from tests.polling import PATIENCE
 
 SEEDS = int(os.environ.get("SEEDS", "150"))

@@ -11,7 +11,7 @@ import pytest
 
 from oarlock.cli import run
 from oarlock.server.processes import HOST
-from tests.library.remote.office import Members
+from tests.harness.members import Members
 from tests.test_docs import ROOT, blocks
 
 URL = "http://127.0.0.1:7101"

@@ -11,7 +11,7 @@ import pytest
 import oarlock
 from oarlock.library import exactly_once
 from oarlock.runtime import proposals
-from tests.library.remote.office import Members
+from tests.harness.members import Members
 from tests.polling import PATIENCE, until
 
 pytestmark = pytest.mark.slow

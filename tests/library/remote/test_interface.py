@@ -9,7 +9,8 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote import interface
 from oarlock.library.remote.interface import Interface, interface_checksum
 from oarlock.machine.adapter import MachineAdapter
-from tests.library.remote.office import Members, Office
+from tests.harness.members import Members
+from tests.library.remote.office import Office
 
 
 class Renamed(oarlock.StateMachine):

@@ -19,7 +19,8 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import Call, encode_query, spec_of
 from oarlock.machine.values.results import Results
 from oarlock.wire.framing import FRAME_BYTES_MAX
-from tests.library.remote.office import Members, Office
+from tests.harness.members import Members
+from tests.library.remote.office import Office, until_waiting
 from tests.polling import PATIENCE
 
 MIB = bytes(1 << 20)
@@ -118,7 +119,7 @@ async def test_a_watch_fails_when_its_result_becomes_too_large(members: Members)
     remote, local = members.connect(kind=Archive).watch(Archive.report), member.watch(Archive.report)
     assert await anext(remote) == await anext(local) == Report([])
     failing, working = asyncio.create_task(anext(remote)), asyncio.create_task(anext(local))
-    await members.until_waiting(2)
+    await until_waiting(members, 2)
     await member.submit(Archive.fill, 65, 0)
     with pytest.raises(oarlock.UsageError, match="too large"):
         await failing
@@ -212,7 +213,7 @@ async def test_a_watch_of_a_long_result_misses_no_change_between_slices(
     assert (await asyncio.wait_for(anext(watch), PATIENCE / 2))[0] == 1
 
     waiting = asyncio.create_task(anext(watch))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     between_slices(monkeypatch, lambda: member.submit(Archive.put, 0, 2))
     await member.submit(Archive.put, 0, 1)  # The member encodes an equal result, and the command above runs.
     assert (await asyncio.wait_for(waiting, PATIENCE / 2))[0] == 2

@@ -6,6 +6,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts
+from tests.library.remote.office import until_waiting
 from tests.setups.marks import in_process
 
 pytestmark = pytest.mark.setups
@@ -34,7 +35,7 @@ async def test_a_part_of_a_part_is_not_its_namesake(members, remote):
     watch = handle.part(shop.branch.stock).watch(Dict.get, "oar")
     assert await anext(watch) == 5
     change = asyncio.create_task(anext(watch))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     async with await handle.session() as session:
         await session.part(shop.branch.stock).submit(Dict.set, "oar", 6, ttl=3600)
     assert await change == 6

@@ -22,6 +22,8 @@ from tests.library.remote.office import Office, Overdrawn
 from tests.polling import PATIENCE, until
 from tests.sync.test_hosts import GEVENT, output_of
 
+pytestmark = pytest.mark.real_time  # These tests use blocking clients.
+
 
 @pytest.fixture
 async def connect(members):

@@ -16,7 +16,8 @@ from tests.library.remote.office import Office
 from tests.polling import PATIENCE, eventually
 from tests.setups.marks import local_state
 
-pytestmark = [pytest.mark.slow, pytest.mark.setups, local_state]
+# These tests use blocking clients.
+pytestmark = [pytest.mark.slow, pytest.mark.setups, local_state, pytest.mark.real_time]
 
 LONG = 3600.0
 

@@ -13,6 +13,8 @@ from oarlock.batteries import Counter, Dict
 from tests.library.remote.office import Office
 from tests.polling import PATIENCE, eventually
 
+pytestmark = pytest.mark.real_time  # These tests use blocking clients.
+
 
 def python(*arguments):
     root = Path(__file__).parents[3]

@@ -12,7 +12,7 @@ from oarlock.batteries import Counter
 from oarlock.library.remote import failover
 from oarlock.library.remote import link as link_module
 from oarlock.library.remote.messages import Result, WaitForLeader
-from oarlock.library.remote.protocol import conversation, read_cache
+from oarlock.library.remote.protocol import read_cache
 from oarlock.library.serving import reads
 from tests.library.remote.office import Office
 from tests.polling import PATIENCE, eventually
@@ -38,9 +38,7 @@ async def test_a_busy_client_moves_to_the_leader_and_keeps_its_order_and_its_wat
 
 
 @pytest.mark.slow
-async def test_later_commands_do_not_overtake_those_that_wait_for_the_session(members, monkeypatch):
-    # After a pause of this process, calls wait for a heartbeat, and a later one can pass them.
-    monkeypatch.setattr(conversation, "SILENCE_SECONDS", PATIENCE)
+async def test_later_commands_do_not_overtake_those_that_wait_for_the_session(members):
     await members.start()
     client = await members.connect()
     add = partial(client.part(client.machine.hits).submit, Counter.add, "a")
@@ -55,10 +53,7 @@ async def test_later_commands_do_not_overtake_those_that_wait_for_the_session(me
 
 
 @pytest.mark.slow
-async def test_the_connection_to_the_leader_outlasts_heartbeats_until_no_call_is_pending(
-    members, monkeypatch
-):
-    monkeypatch.setattr(conversation, "SILENCE_SECONDS", PATIENCE)
+async def test_the_connection_to_the_leader_outlasts_heartbeats_until_no_call_is_pending(members):
     leader = (await members.start("ab", election_timeout=10.0)).leader
     client = await members.connect("b" if leader == "a" else "a")
     link = client._access.link

@@ -12,17 +12,16 @@ import pytest
 import oarlock
 from oarlock.library import exactly_once
 from oarlock.library.remote.messages import Cancel, GetSchema, Result, Submit, frame
-from oarlock.library.serving import admission
 from oarlock.machine.built_in.sessions import encode_open
 from oarlock.machine.values.calls import encode_in_session
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.builds.workload import BuildsWorkload, Till
+from tests.harness.members import Members
 from tests.library import test_replica
 from tests.library.deployment import test_deployment
 from tests.library.deployment.test_deployment import NewShop, Shop, Shops
 from tests.library.remote.raw import RawClient
-from tests.library.test_replica import Team
 from tests.library.versions.test_first_version import First, first_versions
 from tests.polling import PATIENCE, until
 from tests.sim.planting import quiet
@@ -87,7 +86,7 @@ async def test_a_clients_commands_keep_their_order_while_its_member_is_replaced(
     monkeypatch.setattr("oarlock.library.deployment.router._DRAIN_SECONDS", PATIENCE / 4)
     await shops.start("abc", Shop)
     random, calls = Random(1), list[Any]()
-    async with oarlock.connect(Shop, [shops.serve["a"]], request_timeout=PATIENCE) as client:
+    async with oarlock.connect(Shop, [shops.urls["a"]], request_timeout=PATIENCE) as client:
         await client.wait_for_leader()
         deploying = asyncio.create_task(shops.deploy("abc", NewShop))
         while not deploying.done():
@@ -104,7 +103,7 @@ async def test_a_clients_command_keeps_its_place_beyond_an_attempt_unless_it_is_
 ) -> None:
     await shops.start("a", Shop)
     frontend = shops["a"]._access.frontend
-    async with oarlock.connect(Shop, [shops.serve["a"]], request_timeout=PATIENCE) as client:
+    async with oarlock.connect(Shop, [shops.urls["a"]], request_timeout=PATIENCE) as client:
         await client.submit(Shop.sell, 0)
         attempts = iter([PATIENCE, 0.01])
         monkeypatch.setattr(exactly_once, "attempt_seconds", lambda *_: next(attempts, PATIENCE))
@@ -125,7 +124,7 @@ async def test_a_forwarded_command_ends_with_its_request_and_keeps_its_place_if_
     router = canary._access.frontend.reads.router
     servers = [shops[name]._access.frontend for name in "bc"]
     async with AsyncExitStack() as stack:
-        client = await RawClient.open(shops.serve["a"], stack)
+        client = await RawClient.open(shops.urls["a"], stack)
         [opened] = await client.ask(Submit(encode_open(600_000), PATIENCE))
         session = msgspec.msgpack.decode(opened.value)
         calls = (encode_in_session(msgspec.msgpack.encode(("sell", [n])), session, n, 1) for n in (1, 2))
@@ -146,14 +145,11 @@ class Extended(First, version=2):
 
 
 @pytest.mark.slow
-async def test_calls_for_a_pending_version_do_not_each_hold_up_their_line(
-    team: Team, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(admission, "_SWITCH_SECONDS", PATIENCE / 100)
+async def test_calls_for_a_pending_version_do_not_each_hold_up_their_line(team: Members) -> None:
     await first_versions(team, dict.fromkeys("abc", First))
-    await team.stop()
+    await team.close()
     await first_versions(team, dict.fromkeys("ab", Extended))
-    caller = team.members["a"].within(PATIENCE)
+    caller = team.running["a"].within(PATIENCE)
     calls = [caller.submit(each) for each in [Extended.novelty] * 110 + [First.version]]
     *refusals, version = await asyncio.gather(*calls, return_exceptions=True)
     assert ({*map(type, refusals)}, version) == ({oarlock.WrongVersion}, 1)

@@ -21,11 +21,12 @@ from oarlock.library.serving import feed
 from oarlock.machine import Command, recent_commands
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import encode_call
+from tests.harness.members import Members
 from tests.library import test_replica
-from tests.library.counters import Ledger
+from tests.library.counters import Ledger, counter_for
 from tests.library.shared import test_shared
 from tests.library.shared.test_shared import Machine
-from tests.library.test_replica import SOON, Counter, Team
+from tests.library.test_replica import SOON, Counter
 from tests.polling import PATIENCE, until
 from tests.setups.marks import in_process, plain_only
 from tests.setups.setup import Setup
@@ -217,8 +218,8 @@ async def test_a_cancelled_wait_loses_nothing_and_a_closed_member_ends_it(
 
 @pytest.mark.slow
 @pytest.mark.setups(sqlite=True)
-async def test_a_listener_resumes_on_another_member_even_if_that_is_behind(team: Team) -> None:
-    await team.start("a", "b", "c")
+async def test_a_listener_resumes_on_another_member_even_if_that_is_behind(team: Members) -> None:
+    await team.start("abc")
     leader, follower = await team.leader(), await team.follower()
     events = leader.commands()
     follower.commands()
@@ -241,18 +242,18 @@ def test_a_snapshot_ends_the_recorded_commands() -> None:
 
 @pytest.mark.slow
 @pytest.mark.setups(sqlite=True)
-async def test_a_snapshot_from_the_leader_is_a_gap(team: Team) -> None:
-    team.machine = team.with_snapshots
-    await team.start("a", "b", "c", snapshots=SOON)
-    await team.members.pop("c").close()
+async def test_a_snapshot_from_the_leader_is_a_gap(team: Members, setup: Setup) -> None:
+    team.machine = counter_for(setup, snapshots=True)
+    await team.start("abc", snapshots=SOON)
+    await team.running.pop("c").close()
     leader = await team.leader()
     events = leader.commands()
     await leader.submit(Counter.add, 1)
     [seen] = await take(events)
     async with asyncio.timeout(PATIENCE):  # The leader keeps the entries of a follower for a while.
-        while any(each.status().first_index <= seen.index + 1 for each in team.members.values()):
+        while any(each.status().first_index <= seen.index + 1 for each in team.running.values()):
             await leader.submit(Counter.add, 1)
-    late = team.members["c"] = team.make("c", snapshots=SOON)
+    late = team.running["c"] = team.make("c", snapshots=SOON)
     await late.start()
     events = late.commands(after=seen.index)
     [gap] = await take(events)
@@ -265,17 +266,17 @@ async def test_a_snapshot_from_the_leader_is_a_gap(team: Team) -> None:
 
 @pytest.mark.slow
 @pytest.mark.setups(sqlite=True)
-async def test_an_index_from_before_a_restore_is_a_gap(team: Team, tmp_path: Path) -> None:
-    team.machine, team.peers = team.with_snapshots, {"a": team.peers["a"]}
+async def test_an_index_from_before_a_restore_is_a_gap(team: Members, setup: Setup, tmp_path: Path) -> None:
+    team.machine, team.peers = counter_for(setup, snapshots=True), {"a": team.peers["a"]}
     replica = await team.start("a")
     await replica.submit(Counter.add, 1)
     await replica.backup(tmp_path / "backup")
     events = replica.commands()
     await replica.submit(Counter.add, 1)
     [lost] = await take(events)
-    await team.stop()
+    await team.close()
     oarlock.restore(tmp_path / "backup", tmp_path / "new", name="a", initial_cluster=team.peers)
-    replica = team.members["a"] = team.make("a", data_dir=tmp_path / "new")
+    replica = team.running["a"] = team.make("a", data_dir=tmp_path / "new")
     await replica.start()
     replica.commands()
     await asyncio.gather(*(replica.submit(Counter.add, 10) for _ in range(20)))
@@ -345,7 +346,7 @@ async def test_a_thread_can_poll_without_waiting(machine: Machine, shared: bool)
 
 @pytest.mark.slow
 @plain_only
-async def test_a_remote_client_cannot_ask_for_the_commands_of_others(team: Team, port: int) -> None:
+async def test_a_remote_client_cannot_ask_for_the_commands_of_others(team: Members, port: int) -> None:
     team.peers = {"a": team.peers["a"]}
     await team.start("a", serve=(url := f"http://127.0.0.1:{port}"))
     async with oarlock.connect(Counter(), url) as client:

@@ -11,7 +11,8 @@ from oarlock.library.long_polls import ZERO
 from oarlock.library.serving import proposer, waits
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.built_in.sessions import encode_keep_alive
-from tests.library.remote.office import Members
+from tests.harness.members import Members
+from tests.library.remote.office import until_waiting, waiters_at
 from tests.polling import PATIENCE, until
 
 pytestmark = pytest.mark.slow
@@ -42,12 +43,12 @@ async def take(client: Any) -> str:
 async def test_an_item_is_put_and_claimed_in_one_batch_by_one_worker(members: Members) -> None:
     await members.start("abc", **STABLE)
     workers = [asyncio.create_task(take(members.connect(name))) for name in "aabbcc"]
-    await members.until_waiting(6)
+    await until_waiting(members, 6)
     producer, adapter = members.connect("b"), members.running["b"]._adapter
     await producer.part(producer.machine.jobs).submit(Queue.put, "x")
     assert adapter.last_run["jobs.get"] == adapter.last_run["jobs.put"] + 1
     [done], pending = await asyncio.wait(workers, return_when=asyncio.FIRST_COMPLETED)
-    assert (done.result(), members.waiters()) == ("x", 5)
+    assert (done.result(), waiters_at(members)) == ("x", 5)
     assert adapter.fingerprints._names.count("jobs.get") == 1
     for task in pending:
         task.cancel()
@@ -58,7 +59,7 @@ async def test_an_item_is_put_and_claimed_in_one_batch_by_one_worker(members: Me
 async def test_a_worker_of_another_member_is_woken_before_the_item_is_committed(members: Members) -> None:
     await members.start("abc", **STABLE)
     worker = asyncio.create_task(take(members.connect("a")))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     adapter, producer = members.running["a"]._adapter, members.connect("b")
     adapter.unwatch(*adapter.watchers)  # the commit wakes nobody
     await producer.part(producer.machine.jobs).submit(Queue.put, "x")
@@ -74,9 +75,9 @@ async def test_a_put_does_not_wait_long_for_a_worker_that_is_stuck(
     member, client = await members.start(), members.connect()
     call = msgspec.msgpack.encode(("jobs.waiting", ()))
     stuck = asyncio.create_task(member._access.wait(call, ZERO, True, LONG))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     worker = asyncio.create_task(take(client))
-    await members.until_waiting(2)
+    await until_waiting(members, 2)
     await client.part(client.machine.jobs).submit(Queue.put, "x")
     assert await asyncio.wait_for(worker, PATIENCE) == "x"
     assert stuck.done()
@@ -119,7 +120,7 @@ async def test_a_request_for_a_lock_is_not_deferred_when_it_is_next_in_line(memb
 async def test_the_get_of_a_local_worker_follows_the_deferred_put(members: Members) -> None:
     member, client = await members.start(), members.connect()
     worker = asyncio.create_task(take(member))
-    await members.until_waiting(1)
+    await until_waiting(members, 1)
     await client.part(client.machine.jobs).submit(Queue.put, "x")
     assert await worker == "x"
     assert member._adapter.fingerprints._names.count("jobs.get") == 1

@@ -8,7 +8,7 @@ import pytest
 from oarlock.errors import CommandFailed, RequestTimeout
 from oarlock.machine.values.calls import Call, encode_decoded
 from oarlock.raft.backlog import overtake
-from tests.library.remote.office import Members
+from tests.harness.members import Members
 from tests.polling import PATIENCE, until
 
 pytestmark = pytest.mark.slow

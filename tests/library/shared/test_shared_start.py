@@ -183,7 +183,7 @@ async def test_a_member_hands_over_and_is_not_preferred_until_its_first_worker_c
     quick = {"election_timeout": 0.5, "heartbeat_interval": 0.05}
     fleet.initial = "abc"
     await asyncio.gather(fleet.start("a", priority=5, **quick), fleet.start("bc", **quick))
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
     await fleet.stop("c")
     await fleet["a"].submit(Counter.add, 1)  # c lacks this entry, so only a can be elected below.
     await fleet.stop("b")
@@ -205,7 +205,7 @@ async def test_the_leader_stays_if_no_voter_has_a_worker(fleet, caplog):
     await fleet.start("ab", **quick)
     await fleet["a"].add_member("c", fleet.url("c"), learner=True)
     await fleet.start("c", add_self=False, **quick)  # This learner only observes.
-    await until_started(fleet.members.values())
+    await until_started(fleet.running.values())
     for name in "ab":
         caplog.clear()
         starting = asyncio.create_task(fleet.make(name, shared=True, **quick).start())

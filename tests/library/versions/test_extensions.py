@@ -11,7 +11,8 @@ from oarlock.library.remote.json_calls import call_with_json
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.server.processes import HOST
 from oarlock.storage import DataDir
-from tests.library.remote.office import Members, Office
+from tests.harness.members import Members
+from tests.library.remote.office import Office
 from tests.library.remote.test_parts import Shop
 from tests.polling import PATIENCE, eventually
 
@@ -51,11 +52,7 @@ async def test_the_first_lock_and_the_first_part_of_a_part_need_only_a_majority(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", ["token", "ttl", "enabled"])
-async def test_a_member_with_other_locks_or_ttls_is_repaired(
-    members: Members, damage: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("oarlock.library.consistency.replica_check.INTERVAL", 0.05)
-    monkeypatch.setattr("oarlock.library.consistency.replica_check.STATE_INTERVAL", 0.05)
+async def test_a_member_with_other_locks_or_ttls_is_repaired(members: Members, damage: str) -> None:
     await members.start("abc")
     leader = members.running[members.running["c"].leader]
     follower = next(each for each in members.running.values() if each is not leader)

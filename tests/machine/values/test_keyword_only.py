@@ -17,8 +17,8 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import MethodSignature, decode_call, encode_call, encode_query, spec_of
 from oarlock.sim import storm
+from tests.harness.members import Members
 from tests.library.remote.conftest import members as members
-from tests.library.remote.office import Members
 from tests.polling import PATIENCE, until
 from tests.sqlite.cluster import close_without_snapshot
 

@@ -24,12 +24,12 @@ async def test_a_file_moves_through_a_cluster(cluster, tmp_path, monkeypatch, ca
     original = contents(write(name="blog.db"))
     [program] = blocks(ROOT / "docs/guide/library/sqlite-files.md", "python")
     for port, name in enumerate("abc", 7001):
-        program = program.replace(f"{name}=http://127.0.0.1:{port}", f"{name}={cluster.urls[name]}")
+        program = program.replace(f"{name}=http://127.0.0.1:{port}", f"{name}={cluster.url(name)}")
     exec(program.replace("data/", "").replace('"abc"', '"ab"'), names := {})
     await cli(f"restore blog.db c --machine blog:Blog --name c --initial-cluster {names['PEERS']}")
 
     # Without the third member, only the start of a restored cluster runs the upgrades.
-    _, last = [await cluster.start(LaterBlog, name, "abc") for name in "ac"]
+    _, last = [await cluster.launch_one(LaterBlog, name, "abc") for name in "ac"]
     await last.submit(LaterBlog.run, ["delete from tags", "insert into drafts values ('new')"])
     await cli("backup a before.db --sqlite --until 1")
     assert contents("before.db") == original
@@ -44,7 +44,7 @@ async def test_objects_become_tables(cluster, tmp_path, monkeypatch):
     [program] = blocks(ROOT / "docs/reference/sqlite-files.md", "python")
     (tmp_path / "convert.py").write_text(program)
     classes = runpy.run_path("convert.py")
-    old = await cluster.start(classes["OldInventory"])
+    old = await cluster.launch_one(classes["OldInventory"])
     await old.submit(old.machine.add, "oar", 3)
     await old.backup("inventory.backup")
     runpy.run_path("convert.py", run_name="__main__")
