@@ -123,12 +123,9 @@ async def test_a_query_that_runs_again_gets_fresh_arguments(shops: Members, shar
 async def test_a_late_failure_keeps_its_cause(shops: Members, tmp_path: Path) -> None:
     client = await start(shops)
     for place in PLACES:
+        caller = await caller_at(place, shops, client)
         with pytest.raises(oarlock.CommandFailed) as raised:
-            await (
-                (await caller_at(place, shops, client))
-                .within(10)
-                .submit(Shop.misbehave, "late", str(tmp_path / place))
-            )
+            await caller.within(10).submit(Shop.misbehave, "late", str(tmp_path / place))
         assert (type(raised.value.__cause__), raised.value.__cause__.args) == (Refusal, (409,))
 
 

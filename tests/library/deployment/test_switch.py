@@ -19,7 +19,8 @@ from tests.library.deployment import test_deployment
 from tests.library.deployment.test_long_logs import crash
 from tests.polling import until
 
-pytestmark = pytest.mark.slow
+# On virtual time, an upgrade can fail before a new member has judged its own readiness.
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 shops = test_deployment.shops
 
 
