@@ -418,10 +418,6 @@ class Runtime(metaclass=Slotted):
         if draining is not None:
             await draining.apply_commits(self._is_sound)
 
-    @property
-    def _drain(self) -> Any:
-        return getattr(self.sequencer, "_drain", None)
-
     def _is_sound(self) -> bool:
         is_trusted = self.halted is None and not self.raft.unverified
         return is_trusted and not (self.failed.done() or self.removed.done())
@@ -909,9 +905,6 @@ class Runtime(metaclass=Slotted):
     def forwards_slowly(self) -> bool:
         """Whether commands keep waiting for the link to the leader, as they would not elsewhere."""
         return self.raft.slow_forwarding.persists(self._clock())
-
-    def is_watched(self) -> bool:
-        return self.owner.services.is_watched()
 
     def is_connected(self, member: NodeId) -> bool:
         """Return whether there is a connection to another member."""

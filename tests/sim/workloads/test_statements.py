@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from oarlock.library.builds.identity import default_build
+from oarlock.library.sequencing.sequencer import Sequencer
 from oarlock.machine.execution.on_leader import applying, executor
-from oarlock.runtime.sequencer import Sequencer
 from oarlock.sim.campaigns.pool import CampaignStats
 from oarlock.sim.campaigns.worker import Outcome
 from oarlock.sim.checks.history import Call

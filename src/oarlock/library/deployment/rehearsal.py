@@ -10,9 +10,9 @@ import logging
 from oarlock.errors import IncompatibleCode, StorageError
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.deployment.roster import Roster
+from oarlock.library.sequencing.command_watch import INTERRUPT_SECONDS
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.runtime.applier import StandsBy
-from oarlock.runtime.command_watch import INTERRUPT_SECONDS
 from oarlock.runtime.recovery import commands_in
 
 _log = logging.getLogger("oarlock.library")

@@ -5,13 +5,13 @@ from dataclasses import dataclass
 from typing import cast
 
 from oarlock.errors import OarlockError
+from oarlock.library.sequencing.sequencer import Sequencer
 from oarlock.machine.execution.on_leader.executor import Executor, SenderGuard, may_overtake
 from oarlock.machine.ports import Keeper
 from oarlock.raft import Raft
 from oarlock.runtime.applier import Applier
 from oarlock.runtime.out_of_band import OutOfBandChannel
 from oarlock.runtime.runtime import Runtime
-from oarlock.runtime.sequencer import Sequencer
 from oarlock.runtime.settings import Host
 
 

@@ -1,6 +1,6 @@
 """On a database, only the leader runs a command, and the log carries its statements and its outcome.
 
-1. The leader runs commands and upgrades on the state after its whole log (`oarlock.runtime.sequencer`).
+1. The leader runs commands and upgrades on the state after its whole log (`oarlock.library.sequencing`).
 2. An entry has the call, the statements that wrote, and the outcome (`oarlock.machine.backends.entries`).
 3. Applying runs the statements, without any condition (`applying`). Retries, expired sessions, versions and
    void calls are decided before a command runs (`executor`).

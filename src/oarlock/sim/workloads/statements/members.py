@@ -17,7 +17,7 @@ import msgspec
 
 from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
 from oarlock.library.builds.identity import default_build
-from oarlock.library.sequencing import database
+from oarlock.library.sequencing import database, sequencer
 from oarlock.library.versions import features
 from oarlock.machine import Command, Machine, StateMachine
 from oarlock.machine.adapter import MachineAdapter
@@ -32,7 +32,6 @@ from oarlock.machine.execution.on_leader.executor import Batch
 from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import NewerVersion
-from oarlock.runtime import sequencer
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.world import World

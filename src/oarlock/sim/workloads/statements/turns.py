@@ -7,9 +7,9 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+from oarlock.library.sequencing.command_thread import CommandThread
+from oarlock.library.sequencing.sequencer import Sequencer
 from oarlock.machine.execution.on_leader.executor import Batch
-from oarlock.runtime.command_thread import CommandThread
-from oarlock.runtime.sequencer import Sequencer
 
 _current = threading.local()
 

@@ -16,6 +16,10 @@ from functools import partial
 from itertools import chain, islice, takewhile
 
 from oarlock.errors import Busy, OarlockError
+from oarlock.library.sequencing.command_thread import CommandThread
+from oarlock.library.sequencing.command_watch import UNHEALTHY_SECONDS, WARNING_SECONDS, CommandWatch
+from oarlock.library.sequencing.drain import Drain
+from oarlock.library.sequencing.interruptions import Interruptions
 from oarlock.machine.execution.on_leader.executor import (
     Batch,
     Executor,
@@ -30,10 +34,6 @@ from oarlock.raft import NodeId, Raft, Term
 from oarlock.raft.leader_state import LeaderState
 from oarlock.runtime.applier import REST_SECONDS, Applier
 from oarlock.runtime.apply_pace import SLICE_SECONDS
-from oarlock.runtime.command_thread import CommandThread
-from oarlock.runtime.command_watch import UNHEALTHY_SECONDS, WARNING_SECONDS, CommandWatch
-from oarlock.runtime.drain import Drain
-from oarlock.runtime.interruptions import Interruptions
 from oarlock.runtime.out_of_band import OutOfBandChannel
 from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.runtime.settings import Host

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
+from oarlock.library.sequencing.drain import Commit, Drain, Left, Stopping
 from oarlock.raft import Role
 from oarlock.raft.messages import AppendEntriesReply
-from oarlock.runtime.drain import Commit, Drain, Left, Stopping
 from tests.runtime.cluster import Cluster
 
 

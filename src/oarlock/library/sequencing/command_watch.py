@@ -9,9 +9,9 @@ import logging
 import math
 from collections.abc import Callable
 
+from oarlock.library.sequencing.command_thread import CommandThread
 from oarlock.machine.backends.entries import OVERDUE
 from oarlock.machine.execution.on_leader.executor import Batch, Executor, RunningCommand
-from oarlock.runtime.command_thread import CommandThread
 
 _log = logging.getLogger("oarlock.runtime")
 

@@ -5,8 +5,8 @@ import threading
 
 import pytest
 
-from oarlock.runtime import command_thread
-from oarlock.runtime.command_thread import CommandThread
+from oarlock.library.sequencing import command_thread
+from oarlock.library.sequencing.command_thread import CommandThread
 from tests.polling import PATIENCE
 
 
