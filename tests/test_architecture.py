@@ -184,6 +184,13 @@ def test_the_core_and_the_state_machines_are_pure() -> None:
     assert all((SOURCE / name).is_file() for name in (*PURE_FILES, *IMPURE_FILES, *MAY_CALL_ID))
 
 
+def test_the_engine_knows_a_state_machine_only_through_its_port() -> None:
+    """`test_imports_point_down` holds each file to this."""
+    products = {name for name in LAYERS if name.startswith(("machine", "library", "sqlite", "server"))}
+    assert allowed("node") & products == {"machine/ports"}
+    assert {"raft", "runtime", "storage", "transport", "wire"} <= allowed("node")
+
+
 def test_the_layer_table_has_no_cycles() -> None:
     for package, below in LAYERS.items():
         for name in below:
