@@ -16,13 +16,13 @@ import pytest
 
 import oarlock
 from oarlock.library.remote.messages import WaitForLeader
+from oarlock.library.sequencing import command_watch, sequencer
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.values.calls import encode_call
 from oarlock.monitoring.doctor import diagnose
 from oarlock.monitoring.metrics import member_metrics
 from oarlock.monitoring.pages import StatusPages
-from oarlock.runtime import command_watch, sequencer
 from oarlock.sqlite.drafts import Draft
 from tests.harness.members import Members
 from tests.polling import PATIENCE, until

@@ -42,7 +42,7 @@ async def test_a_follower_merges_batches_only_while_nobody_watches_it(cluster: M
     watch = aiter(follower.watch(Bank.last_id))
     assert await anext(watch) == 0
     changed = asyncio.ensure_future(anext(watch))
-    await until(lambda: runtime.is_watched() and not runtime.raft.apply_policy.unwatched)
+    await until(lambda: runtime.owner.services.is_watched() and not runtime.raft.apply_policy.unwatched)
     await writer.submit(Bank.transfer, "ann", "bob", 5)
     assert await changed == 1
 

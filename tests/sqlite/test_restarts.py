@@ -398,7 +398,7 @@ async def test_a_stop_that_is_cancelled_while_it_drains_still_ends_raft(
     has_begun, replica = asyncio.Event(), await cluster.launch_one(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
     runtime = replica._access.running()
-    monkeypatch.setattr(runtime._drain, "learn_commits", for_ever)
+    monkeypatch.setattr(runtime.sequencer._drain, "learn_commits", for_ever)
     stopping = asyncio.ensure_future(runtime.close())
     await has_begun.wait()
     stopping.cancel()
@@ -449,7 +449,7 @@ async def test_a_stop_during_a_long_entry_applies_it_once(
     replica = await cluster.launch_one(Script)
     await replica.submit(Script.run, ["create table lines (text)"])
     runtime = replica._access.running()
-    monkeypatch.setattr("oarlock.runtime.drain._APPLY_SECONDS", 0)
+    monkeypatch.setattr("oarlock.library.sequencing.drain._APPLY_SECONDS", 0)
     monkeypatch.setattr(statement_log.SqliteLog, "_run", run_late)
     long = f"insert into lines values ('{'x' * 600_000}')"
     submitting = asyncio.ensure_future(replica.submit(Script.run, [long]))
@@ -477,7 +477,7 @@ async def test_members_that_stop_under_load_have_applied_all_their_statements(cl
     await replicas[-1].close()
     await callers
     for each in runtimes:
-        assert not each._drain._has_statements(
+        assert not each.sequencer._drain._has_statements(
             each.raft.snapshots.newest.snapshot.index, each.raft.log.last_index
         )
 
