@@ -22,15 +22,11 @@ from oarlock.host import clock, pauses
 from oarlock.host.concurrency import background
 from oarlock.host.concurrency.threads import CrossThreadCall
 from oarlock.library.remote.lane import BlockingChannel
+from oarlock.library.sequencing.command_thread import CommandThread
 from tests import fork_server
 from tests.harness.activity import IS_OBSERVABLE
 from tests.harness.loop import SkippingLoop
 from tests.settings import TIMED
-
-try:
-    from oarlock.library.sequencing.command_thread import CommandThread
-except ImportError:
-    from oarlock.runtime.command_thread import CommandThread
 
 _REAL_TIME_MARKERS = {"real_time", "promise", "processes", "peers"}
 
