@@ -38,7 +38,7 @@ def test_time_without_a_leader_does_not_count() -> None:
 
 def test_the_time_before_a_member_takes_part_does_not_count() -> None:
     raft = Raft(Config(id=1), HardState(), (), random=random.Random(1), now=10.0)
-    raft.suspend_elections()
+    raft.hold_back()
     raft.begin(70.0)
     assert raft.clock.read(70.5) == 500
 

@@ -333,12 +333,12 @@ class Raft:
         else:
             candidate.tick_election(self)
 
-    def suspend_elections(self) -> None:
+    def hold_back(self) -> None:
         """Suspend the election timer, so that this member does not campaign until `begin` is called."""
         self.timer.deadline = math.inf
 
     def begin(self, now: float) -> None:
-        """Start the election timer, which `suspend_elections` has suspended."""
+        """Start the election timer, which `hold_back` has suspended."""
         if self.timer.deadline == math.inf:
             self.now = now
             self.clock.resume(now)

@@ -246,7 +246,7 @@ class Runtime(metaclass=Slotted):
         if vetting is None:
             self._participate()
             return
-        raft.suspend_elections()
+        raft.hold_back()
         self._register(vetting.heard, lambda peer: None)
         await vetting.begin(
             lambda: raft.configuration,
