@@ -107,8 +107,6 @@ class Sequencer:
         """What has been run, but not logged yet. It replaces the first of the held commands."""
         self._fragments: Iterator[bytes] = iter(())
         raft.intercept_commands(self._hold)
-        self.executor.clock = host.clock
-        self.executor.on_failed_upgrade = _report_upgrade
 
     @property
     def is_active(self) -> bool:
@@ -244,7 +242,8 @@ class Sequencer:
             calls = [*takewhile(lambda each: not executor.needs_code(each), calls)]
         executor.should_stop = False
         senders = [Sender(member, self._sender_guard) for _, member in islice(self._held, len(calls))]
-        self._thread.start(partial(executor.execute, calls, self._raft.next_timestamp(now), senders))
+        time = self._raft.next_timestamp(now)
+        self._thread.start(partial(executor.execute, calls, time, senders, self._host.clock, _report_upgrade))
         if self._wait(SLICE_SECONDS):
             self._starved_seconds = 0.0
             return self._take_batch()

@@ -121,12 +121,14 @@ class _UnusableResult(Exception):
     """Undoes a command whose result its caller could not get. Its argument is the outcome to log."""
 
 
+def _no_time() -> float:
+    return 0.0
+
+
 class Executor:
     """Runs the calls of one state machine. While it does, in any thread, no entry may be applied.
 
     Attributes:
-        clock: Returns seconds, to measure commands.
-        on_failed_upgrade: Gets an error whose cause is the application's exception.
         should_stop: Is set from another thread once the running batch is no longer wanted.
         should_stop_rehearsal: The same for `rehearse`.
         running: What the batch is doing, such as the name of a command.
@@ -138,8 +140,7 @@ class Executor:
     def __init__(self, adapter: MachineAdapter, log: StatementLog) -> None:
         self._adapter, self._log = adapter, log
         self.signatures = Signatures(adapter.commands)
-        self.clock: Callable[[], float] = lambda: 0.0
-        self.on_failed_upgrade: Callable[[IncompatibleCode], None] = lambda error: None
+        self._clock: Callable[[], float] = _no_time
         self.should_stop = self.should_stop_rehearsal = self.is_upgrading = False
         self.current: RunningCommand | None = None
         self.running, self._failure = _BETWEEN_COMMANDS, ""
@@ -174,20 +175,31 @@ class Executor:
         is_valid = runs_application(call.name) and not self._adapter.extensions.tenure.voids(call.tenure)
         return is_valid and self.is_active
 
-    def execute(self, commands: Sequence[bytes], time: int, senders: Sequence[Sender] = ()) -> Batch:
+    def execute(
+        self,
+        commands: Sequence[bytes],
+        time: int,
+        senders: Sequence[Sender] = (),
+        clock: Callable[[], float] = _no_time,
+        on_failed_upgrade: Callable[[IncompatibleCode], None] | None = None,
+    ) -> Batch:
         """Run the first command, and as many more as suit one batch. Raises `DiskFailure`.
 
         A command that is not run, such as a retry or one of a lock, is logged as it is.
 
         Args:
             senders: One for each command, if there is a cluster.
+            clock: Returns seconds, to measure commands. Without one, they take no time.
+            on_failed_upgrade: Gets an error whose cause is the application's exception.
         """
+        self._clock = clock
         adapter, first, self.running = self._adapter, _call_in(commands[0]), _BETWEEN_COMMANDS
         time = max(time, adapter.sessions.now)
         adapter.causes.forget()
         self.is_upgrading = first.name == SWITCH and self._is_runnable(first)
         if self.is_upgrading:
-            return self._alone(Subject.UPGRADES, commands[0], time, partial(self._switch, number_in(first)))
+            switch = partial(self._switch, number_in(first), on_failed_upgrade)
+            return self._alone(Subject.UPGRADES, commands[0], time, switch)
         if first.name == ENABLE and self.is_bootstrapping and number_in(first) >= Since.STATEMENTS:
             self.running = "the creation of the schema"
             return self._alone(Subject.SCHEMA, commands[0], time, self._log.record_schema)
@@ -197,8 +209,8 @@ class Executor:
             return self._as_command(time, self._run_batch, draft, zip_longest(commands, senders), time)
 
     def _alone(self, subject: Subject, data: bytes, time: int, run: Callable[[], Effects | Failed]) -> Batch:
-        began, batch = self.clock(), Batch([])
-        _add(batch, subject, data, time, self._as_command(time, run), self.clock() - began)
+        began, batch = self._clock(), Batch([])
+        _add(batch, subject, data, time, self._as_command(time, run), self._clock() - began)
         return batch
 
     def _as_command[T](self, time: int, function: Callable[..., T], *arguments: Any) -> T:
@@ -213,7 +225,7 @@ class Executor:
 
     def _run_batch(self, draft: Draft, commands: Iterable[tuple[bytes, Sender | None]], time: int) -> Batch:
         batch, size, sessions = Batch([]), 0, self._adapter.sessions.disposable(time)
-        now = self.clock()
+        now = self._clock()
         deadline = now + BATCH_SECONDS
         for sent, sender in commands:
             call = _call_in(sent)
@@ -227,7 +239,7 @@ class Executor:
                     effects, outcome = isolated(self._run, draft, call, data, sender, forwarder)
                 finally:
                     self.current, self.running = None, _BETWEEN_COMMANDS
-                began, now = now, self.clock()
+                began, now = now, self._clock()
                 _add(batch, Subject.COMMAND, data, time, effects, now - began, self.signatures.of(call))
                 if call.session:
                     sessions.leave(call.session, call.serial, outcome)
@@ -284,7 +296,7 @@ class Executor:
 
     def _run_sql(self, draft: Draft, call: Call) -> Effects | Failed:
         try:
-            return run_sql(call, draft, self._log, self.clock, lambda: self.should_stop)
+            return run_sql(call, draft, self._log, self._clock, lambda: self.should_stop)
         except NotPortable as error:
             return Failed(Fault.WRONG_VERSION, f"the command was undone, because {error}")
         except BaseException as error:  # An interruption is no `Exception`.
@@ -344,19 +356,20 @@ class Executor:
             if not self.should_stop_rehearsal:
                 raise
 
-    def _switch(self, wanted: int) -> Effects | Failed:
+    def _switch(self, wanted: int, on_failure: Callable[[IncompatibleCode], None] | None) -> Effects | Failed:
         adapter, self.running = self._adapter, f"the upgrade to version {wanted}"
         if wanted > adapter.code_version:
             text = f"cannot switch to version {wanted}: the leader's code has version {adapter.code_version}"
             return Failed(Fault.WRONG_VERSION, text)
-        if self.clock() >= self._retry_at or self._failed_on != adapter.changed_at:
+        if self._clock() >= self._retry_at or self._failed_on != adapter.changed_at:
             try:
                 return self._log.record_upgrades(adapter.upgrades_up_to(wanted), lambda: self.should_stop)
             except IncompatibleCode as error:
                 if not self.should_stop:
-                    self.on_failed_upgrade(error)
+                    if on_failure is not None:
+                        on_failure(error)
                     self._failure = text_of(error)
-                    self._failed_on, self._retry_at = adapter.changed_at, self.clock() + _RETRY_SECONDS
+                    self._failed_on, self._retry_at = adapter.changed_at, self._clock() + _RETRY_SECONDS
         return Failed(Fault.WRONG_VERSION, f"cannot switch, and nothing has changed: {self._failure}")
 
 
