@@ -387,3 +387,35 @@ def test_the_library_has_no_import_cycle_even_in_its_types() -> None:
     order = list(TopologicalSorter(graph).static_order())  # raises CycleError
     assert "oarlock.library.access" in graph["oarlock.library.replica"]
     assert len(order) == len(paths)
+
+
+def empty_callbacks(tree: ast.AST) -> Iterator[int]:
+    """Yield the lines that assign an attribute a lambda which only returns a constant."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Assign | ast.AnnAssign) and isinstance(node.value, ast.Lambda):
+            targets = node.targets if isinstance(node, ast.Assign) else [node.target]
+            body = node.value.body
+            is_constant = isinstance(body, ast.Constant) or re.fullmatch(r"[][(){}A-Z_]+", ast.unparse(body))
+            if is_constant and any(isinstance(each, ast.Attribute) for each in targets):
+                yield node.lineno
+
+
+@pytest.mark.parametrize(
+    ("code", "is_empty"),
+    [
+        ("self.on_change: Callable[[], None] = lambda: None", True),
+        ("runtime.is_watched = lambda: False", True),
+        ("self.waiting = lambda: []", True),
+        ("self.answer = lambda join: STARTING", True),
+        ("self.leader = lambda: raft.leader_id", False),
+        ("def __init__(self, on_change=lambda: None): self.on_change = on_change", False),
+    ],
+)
+def test_an_empty_callback_is_detected(code: str, is_empty: bool) -> None:
+    assert any(empty_callbacks(ast.parse(code))) is is_empty
+
+
+@pytest.mark.slow
+def test_no_callback_begins_empty() -> None:
+    found = [f"{label(path)}:{line}" for path in modules() for line in empty_callbacks(parsed(path))]
+    assert not found, "pass the callback to the constructor, or begin with `unbound`"

@@ -179,7 +179,7 @@ class Vetting(HandshakePolicy):
         self._raft: Raft | None = None
         self._configuration: Callable[[], Configuration] = Configuration
         self._position: Callable[[], tuple[int, int]] | None = None
-        self._has_leader: Callable[[], bool] = lambda: False
+        self._has_leader: Callable[[], bool] | None = None
         self._fail: Callable[[BaseException], None] | None = None
         """Called on data loss. This callback is None until `begin` returns, because `begin` itself raises
         the error."""
@@ -314,9 +314,8 @@ class Vetting(HandshakePolicy):
         entry = configuration.member(hello.sender)
         if entry is not None and entry.peer_urls and entry.peer_urls != hello.urls:
             hello = replace(hello, urls=())  # an address that the cluster has not recorded may be a copy's
-        return replace(
-            hello, history=self._history.current(), has_leader=self._has_leader(), learner=not votes
-        )
+        has_leader = self._has_leader is not None and self._has_leader()
+        return replace(hello, history=self._history.current(), has_leader=has_leader, learner=not votes)
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
         is_probe = hello.to == NOBODY  # It only compares histories, and announces no features.
