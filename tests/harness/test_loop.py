@@ -19,10 +19,11 @@ import pytest
 from oarlock.host.clock import monotonic, suspended
 from oarlock.host.concurrency.background import background_loop, post
 from oarlock.host.concurrency.relay import relay
+from oarlock.library.sequencing.command_thread import CommandThread
 from tests.harness import activity
 from tests.harness import loop as skipping
 from tests.harness.activity import IS_OBSERVABLE, Activity, Loopback
-from tests.harness.plugin import CommandThread, OarlockLoop
+from tests.harness.plugin import OarlockLoop
 from tests.polling import PATIENCE
 from tests.settings import TIMED
 

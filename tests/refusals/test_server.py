@@ -30,6 +30,8 @@ from tests.rpc.http2 import hostile
 from tests.server.conftest import place as place
 from tests.server.place import Place, client_of
 
+pytestmark = pytest.mark.real_time  # The server reads `time.monotonic`, which does not follow virtual time.
+
 TABLE = Table()
 STORED = rpc_pb2.RangeRequest(key=b"stored", range_end=b"storee")
 
