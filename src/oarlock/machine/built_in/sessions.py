@@ -81,10 +81,7 @@ _DECODED_BYTES_MAX = 128
 """Larger containers get a weaker checksum, which needs no decoding."""
 _content_checksum = lru_cache(maxsize=256)(unordered)
 """Most small containers recur, such as a consumer's list of queues, or an empty one."""
-_REFUSAL = (
-    "too many results wait to be acknowledged by clients: the command was not executed. Let commands return "
-    "less, and close the sessions that are no longer needed"
-)
+_REFUSAL = "too many results wait to be acknowledged by clients: the command was not executed"
 _encode = msgspec.msgpack.Encoder().encode
 
 ACKNOWLEDGMENT = _encode(("oarlock/locks.release", ("oarlock/acknowledgment", "")))
