@@ -9,7 +9,7 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Protocol
 
 from oarlock.errors import RequestTimeout, UsageError
-from oarlock.host.concurrency.background import background_loop, post
+from oarlock.host.concurrency.background import background_loop, memory_shortages, post
 from oarlock.host.concurrency.relay import run_inline
 from oarlock.host.concurrency.threads import CrossThreadCall
 
@@ -52,15 +52,16 @@ def finish(call: CrossThreadCall[Any], timeout: float | None) -> bool:
     """Wait until a call is done. Return False if the call has timed out and the background thread is blocked.
 
     As long as the background thread is responsive, the call enforces its own timeout, because only the call
-    knows whether it had an effect.
+    knows whether it had an effect. But a thread that has run out of memory may have lost the call.
     """
+    shortages = memory_shortages()
     if call.wait(timeout):
         return True
     while True:
         probe = post(lambda: asyncio.sleep(0))
         if call.wait(GRACE_SECONDS):
             return True
-        if not probe.wait(0):
+        if not probe.wait(0) or memory_shortages() != shortages:
             return False
 
 
@@ -78,7 +79,7 @@ def wait[R](ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None
     call = prepare(ask, instead)
     try:
         if not finish(call.start(), timeout):
-            why = "the background thread is blocked, perhaps by a slow command or query"
+            why = "the background thread is blocked, perhaps by a slow command or query, or has lacked memory"
             raise RequestTimeout(timeout or 0.0, True, why)
     except BaseException:  # also Ctrl-C
         call.cancel()

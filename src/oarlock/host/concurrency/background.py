@@ -14,10 +14,11 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Executor, Future
 from contextlib import suppress
-from typing import Any
+from typing import Any, NoReturn, cast
 
 from oarlock.errors import UsageError
 from oarlock.host.clock import monotonic
+from oarlock.host.concurrency.relay import fail_relayed_calls
 from oarlock.host.concurrency.threads import CrossThreadCall, has_greenlets, start_thread, unpatched
 from oarlock.host.forks import close_inherited
 
@@ -26,6 +27,12 @@ EXIT_SECONDS = 3.0
 _longer_exits: set[float] = set()
 _PAUSE_SECONDS = 1.0
 """How long the loop pauses after the exit handlers. Python begins to finalize as soon as they have ended."""
+_MEMORY_SECONDS = 0.1
+"""How long the loop leaves it to other threads to free some memory."""
+_NO_MEMORY = (
+    "this process has run out of memory, so the outcome of its pending calls is unknown: make fewer large "
+    "calls at a time, or give it more memory"
+)
 
 _log = logging.getLogger("oarlock.sync")
 
@@ -39,6 +46,34 @@ class _Loop(asyncio.BaseEventLoop):
     """
 
     time = staticmethod(monotonic)
+    shortages = 0
+    """How often it has run out of memory."""
+    _lacks_memory = False
+
+    def run_for_good(self) -> NoReturn:
+        while True:
+            try:
+                if self._lacks_memory:
+                    self._release_callers()
+                self.run_forever()
+            except SystemExit, KeyboardInterrupt:  # raised by a query; its caller receives it
+                pass
+            except MemoryError:
+                self._lacks_memory = True
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        if isinstance(context.get("exception"), MemoryError):
+            self._lacks_memory = True
+            self.stop()
+        with suppress(Exception):  # Without memory, even the report of a failure of logging fails.
+            super().call_exception_handler(context)
+
+    def _release_callers(self) -> None:
+        """End all waits for this loop. The callback that has failed may have been the next step of any."""
+        unpatched("time", "sleep")(_MEMORY_SECONDS)
+        self.shortages += 1
+        fail_relayed_calls(self, _NO_MEMORY)
+        self._lacks_memory = False
 
     def run_in_executor[*Ts, R](
         self, executor: Executor | None, func: Callable[[*Ts], R], *args: *Ts
@@ -141,9 +176,7 @@ def _start() -> asyncio.AbstractEventLoop:
             return
         finally:
             starting.release()
-        while True:
-            with suppress(SystemExit, KeyboardInterrupt):  # raised by a query; its caller receives it
-                loop.run_forever()
+        loop.run_for_good()
 
     start_thread(run, "oarlock.sync")
     starting.acquire()
@@ -174,6 +207,11 @@ def _here() -> _Background:
 def background_loop() -> asyncio.AbstractEventLoop:
     """Return the background loop of this process, and start it if necessary."""
     return _here().loop()
+
+
+def memory_shortages() -> int:
+    """Return how often the background loop has run out of memory, and so may have lost track of a call."""
+    return cast(_Loop, background_loop()).shortages
 
 
 def soon(function: Callable[[], object]) -> None:

@@ -9,6 +9,7 @@ from contextvars import Context, ContextVar
 from functools import partial
 from types import coroutine
 from typing import Any
+from weakref import WeakSet
 
 from oarlock.host.concurrency.loop_affinity import running_loop
 
@@ -23,6 +24,9 @@ class _Mailbox:
         self.source, self.target = source, target
         self._callbacks: deque[Callable[[], object]] = deque()
         self._news = False
+        self.waiting: set[asyncio.Future[Any]] = set()
+        """The answers that callers on the source wait for."""
+        _mailboxes.add(self)
 
     def put(self, callback: Callable[[], object]) -> None:
         self._callbacks.append(callback)
@@ -39,6 +43,10 @@ class _Mailbox:
         for _ in range(len(self._callbacks)):
             self._callbacks.popleft()()
 
+    def fail_waiting(self, why: str) -> None:
+        for future in self.waiting.copy():
+            _settle(future, future.set_exception, MemoryError(why))
+
 
 class _Route(threading.local):
     """The mailboxes from this thread's loop to the other loop, and back."""
@@ -47,6 +55,7 @@ class _Route(threading.local):
 
 
 _route = _Route()
+_mailboxes: WeakSet[_Mailbox] = WeakSet()
 _inline: ContextVar[bool] = ContextVar("oarlock_inline", default=False)
 """Whether this thread is in `run_inline`. Unlike a thread-local variable, it is private to each greenlet."""
 
@@ -72,23 +81,36 @@ async def relay[R](loop: asyncio.AbstractEventLoop, function: Callable[[], Await
 
     async def run(future: asyncio.Future[R]) -> None:
         try:
-            back.put(partial(_settle, future, future.set_result, await function()))
-        except asyncio.CancelledError:
-            back.put(future.cancel)
-        except Exception as error:
-            back.put(partial(_settle, future, future.set_exception, error))
+            try:
+                back.put(partial(_settle, future, future.set_result, await function()))
+            except asyncio.CancelledError:
+                back.put(future.cancel)
+            except Exception as error:
+                back.put(partial(_settle, future, future.set_exception, error))
+        except MemoryError as error:
+            loop.call_exception_handler({"message": "cannot pass on an answer", "exception": error})
         tasks.clear()
         del future  # The traceback of its exception refers to this frame, which would close a cycle.
 
     out.put(partial(lambda answer: tasks.append(loop.create_task(run(answer))), future))
     try:
+        out.waiting.add(future)
         return await future
-    except asyncio.CancelledError:
+    except asyncio.CancelledError, MemoryError:
         out.put(lambda: tasks and tasks.pop().cancel())
         out.wake()  # this may be the loop's last iteration
         raise
     finally:
+        out.waiting.discard(future)
         del future  # See `run`.
+
+
+def fail_relayed_calls(loop: asyncio.AbstractEventLoop, why: str) -> None:
+    """Raise `MemoryError` in all callers that wait for a loop, which cancels their calls."""
+    for mailbox in _mailboxes.copy():
+        if mailbox.target is loop and mailbox.waiting:
+            with suppress(RuntimeError):  # the source is closed
+                mailbox.source.call_soon_threadsafe(mailbox.fail_waiting, why)
 
 
 def run_inline[R](call: Callable[[], Awaitable[R]], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:
