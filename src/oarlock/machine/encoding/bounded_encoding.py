@@ -43,7 +43,8 @@ class _Attempts:
                 Encoder(enc_hook=self._convert).encode_into((self._value, _END), buffer)
             except BufferError:
                 return None
-        return memoryview(buffer)[1:-1].tobytes()
+        del buffer[-1], buffer[0]
+        return take_bytes(buffer)  # The new pages of a large copy would cost more than the encoding.
 
     def _convert(self, unknown: Any) -> Any:
         if unknown is _END:

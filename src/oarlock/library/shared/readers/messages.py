@@ -5,7 +5,6 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.library.member.failure_log import BugReport
 from oarlock.library.remote.failures import Failure
-from oarlock.machine.encoding.encoders import encode_msgpack
 
 LENGTH_BYTES = 4
 
@@ -61,8 +60,11 @@ class Answer(msgspec.Struct, array_like=True, gc=False):
 
 decode_order = msgpack_decoder(Order).decode
 decode_answer = msgpack_decoder(Answer).decode
+_encode_into = msgspec.msgpack.Encoder().encode_into
 
 
-def with_length(message: Order | Answer) -> bytes:
-    data = encode_msgpack(message)
-    return len(data).to_bytes(LENGTH_BYTES) + data
+def with_length(message: Order | Answer) -> bytearray:
+    """Encode a message behind its length, without another copy of a large result."""
+    _encode_into(message, data := bytearray(LENGTH_BYTES), LENGTH_BYTES)
+    data[:LENGTH_BYTES] = (len(data) - LENGTH_BYTES).to_bytes(LENGTH_BYTES)
+    return data
