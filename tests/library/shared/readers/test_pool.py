@@ -119,6 +119,20 @@ async def test_reports_end_with_their_callers_and_leave_a_reader_to_others(machi
         assert member_in(machine.directory) == member
 
 
+async def test_a_report_ends_with_the_connection_of_its_caller(machine, tmp_path) -> None:
+    async with replica_of(machine) as replica:
+        await until_in_reader(replica, machine.directory, Archive.report, "")
+        async with replica_of(machine) as leaving:
+            report = asyncio.create_task(leaving.query(Archive.report, str(tmp_path / "never")))
+            await until(lambda: [*tmp_path.glob("never-*")])
+            reader = psutil.Process(int(next(tmp_path.glob("never-*")).name.removeprefix("never-")))
+        with pytest.raises(oarlock.Stopped):
+            await report
+        await until(lambda: not is_alive(reader))
+        await until_in_reader(replica, machine.directory, Archive.report, "")
+        assert len([*tmp_path.glob("never-*")]) == 1  # Nobody has run it again.
+
+
 async def test_a_reader_harms_only_its_own_query_and_ends_with_its_member(machine, tmp_path, capfd) -> None:
     async with replica_of(machine) as replica:
         member = member_in(machine.directory)
