@@ -1,4 +1,4 @@
-"""Explains a timeout by the state of a member's connections to its peers."""
+"""Explains a timeout by the state of a member's connections to its peers, or of its disk."""
 
 from oarlock.raft.quorum import agreed
 from oarlock.runtime.leader_changes import member_name
@@ -36,6 +36,11 @@ def missing_majority(runtime: Runtime) -> str:
 def connection_problem(runtime: Runtime) -> str:
     """Return why a request has timed out, if the connections to the peers explain it, or else ""."""
     return setup_problem(runtime) or missing_majority(runtime)
+
+
+def disk_problem(runtime: Runtime) -> str:
+    """Return why a request has timed out, if this member waits for disk space, or else ""."""
+    return "this member's disk is full: free some space, or enlarge it" if runtime.awaits_disk_space else ""
 
 
 def why_still_starting(runtime: Runtime) -> str:

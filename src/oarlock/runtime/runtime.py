@@ -610,6 +610,11 @@ class Runtime(metaclass=Slotted):
         """End the delay that follows a failed snapshot, because its cause is gone."""
         self._snapshots.retry()
 
+    @property
+    def awaits_disk_space(self) -> bool:
+        """Whether the log or the state machine is paused until the disk has room."""
+        return self._storage.blocked or self.raft.durable.disk_full
+
     def disk_capacity(self, size: int) -> float:
         """Return the largest state for which the disk has room: see `SnapshotWriter.disk_capacity`."""
         return self._snapshots.disk_capacity(size)

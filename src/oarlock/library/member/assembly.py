@@ -22,7 +22,7 @@ from oarlock.library import type_reference
 from oarlock.library.backup.settings import Backups
 from oarlock.library.backup.source import StoreSource
 from oarlock.library.config_files import Credentials
-from oarlock.library.connections import connection_problem
+from oarlock.library.connections import connection_problem, disk_problem
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import DEFAULT_TOKEN, BootstrapArguments
 from oarlock.library.in_thread import in_thread
@@ -345,7 +345,7 @@ class _Embedded(Application):
         return self._services
 
     def explain_timeout(self, runtime: Runtime) -> str:
-        return connection_problem(runtime)
+        return connection_problem(runtime) or disk_problem(runtime)
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
         self._check_identity(runtime)

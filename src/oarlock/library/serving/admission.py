@@ -21,7 +21,7 @@ from oarlock.errors import RequestTimeout, Stopped, UsageError, WrongVersion
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Decode
 from oarlock.library.builds.tracker import describe
-from oarlock.library.connections import why_still_starting
+from oarlock.library.connections import disk_problem, why_still_starting
 from oarlock.library.exactly_once import timeout_of
 from oarlock.library.serving.call_meter import IN_BULK, CallMeter
 from oarlock.library.serving.disk_limit import DiskLimit
@@ -355,7 +355,7 @@ class Admission:
         if obstacle == _STARTING:
             obstacle = why_still_starting(self._runtime)
         why = (router and router.obstacle()) or ("" if obstacle in (_CLOSED, _FULL) else obstacle)
-        why = why or self._rollout.explain_wait()
+        why = why or disk_problem(self._runtime) or self._rollout.explain_wait()
         self._leave(ticket, refusal() if is_overloaded else RequestTimeout(ticket.timeout, False, why))
 
     def _start_prerequisite(self, ticket: Ticket) -> None:

@@ -361,7 +361,7 @@ class Connection(asyncio.Protocol):
             return self.continue_in_task(pending, partial(_returning, outcome))
         try:
             self._send_result(pending, outcome)
-        except OarlockError as error:
+        except (OarlockError, MemoryError) as error:
             return self.fail(pending, error)
         self._release(pending)
 
