@@ -112,7 +112,10 @@ class Chunks(Iterator[bytes]):
 
 
 class Capture(Protocol):
-    """A point-in-time view of a state machine at one log index, unaffected by later commands."""
+    """A point-in-time view of a state machine at one log index, unaffected by later commands.
+
+    An optional attribute `disk_bytes` has the disk space that must be free before the snapshot is written.
+    """
 
     def chunks(self) -> Iterator[bytes]:
         """Return the state as bytes, in chunks of about a megabyte. Called once, in a worker thread.

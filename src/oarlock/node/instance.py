@@ -208,7 +208,7 @@ class MemberInstance(Owner):
             group=GROUP,
             host=environment.host(),
             limits=settings.limits,
-            founding=self.vetting,
+            vetting=self.vetting,
             refuse_when_full=settings.refuse_when_full,
             backlog_seconds=settings.backlog_seconds,
         )

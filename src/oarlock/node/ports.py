@@ -178,6 +178,8 @@ class Application(ABC):
 
     `open` and `serve` are called each time that the member is opened. Both methods register their cleanup on
     the exit stack `parts`.
+
+    That of a `Replica` is in `oarlock.library.member.assembly`, and `oarlock.server.server.Server` is one.
     """
 
     @property

@@ -1,6 +1,5 @@
 """The candidate role: request votes and count them (dissertation 3.4)."""
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from oarlock.raft import follower
@@ -33,7 +32,7 @@ def tick_election(raft: Raft) -> None:
         raft.campaign()
 
 
-def request_votes(raft: Raft, make_request: Callable[..., RequestVote]) -> None:
+def request_votes(raft: Raft, transfer: bool) -> None:
     """Send RequestVote to the other voters once this member's own vote is durable.
 
     If a candidate sent RequestVote before its own vote was durable, it could forget its vote in a crash, and
@@ -41,12 +40,13 @@ def request_votes(raft: Raft, make_request: Callable[..., RequestVote]) -> None:
     """
     for peer in raft.other_voters:
         raft.send_after_stored(
-            make_request(
+            RequestVote(
                 term=raft.term,
                 sender=raft.id,
                 to=peer,
                 last_log_index=raft.log.last_index,
                 last_log_term=raft.log.last_term,
+                transfer=transfer,
             )
         )
 

@@ -12,7 +12,6 @@ import math
 import random as random_module
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
 
 from oarlock.errors import InvariantViolated, NotLeader, invariant
 from oarlock.raft import (
@@ -404,7 +403,7 @@ class Raft:
         """Offer the driver the commands that this member is about to append as the leader, and their sender.
 
         If `interceptor` returns True, the driver has taken them, and calls `append_held` in this term or
-        never. It may raise `Busy`.
+        never. It may raise `Busy`. Only a member on SQLite has one: see `oarlock.runtime.sequencing`.
         """
         self.interceptor = interceptor
 
@@ -656,11 +655,11 @@ class Raft:
             transfer: whether this is a leadership transfer (3.10), which skips the PreVote.
         """
         reason = Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON
-        self._start_election(reason, partial(RequestVote, transfer=transfer))
+        self._start_election(reason, transfer)
         if transfer:
             self._transfers.append(self.term)
 
-    def _start_election(self, reason: Reason, make_request: Callable[..., RequestVote]) -> None:
+    def _start_election(self, reason: Reason, transfer: bool) -> None:
         """Increment the term, vote for this member, restart the timer, and request the other votes (3.4)."""
         self._leave_for(Role.CANDIDATE)
         self.term += 1
@@ -668,7 +667,7 @@ class Raft:
         self._set_leader(NOBODY)
         self.rearm_election()
         self._trace_role(reason)
-        candidate.request_votes(self, make_request)
+        candidate.request_votes(self, transfer)
 
     def become_leader(self) -> None:
         """Become the leader of the term in which this member was elected."""

@@ -81,7 +81,8 @@ class Applier:
     Args:
         on_configuration: called when a configuration was committed: `Runtime._on_configuration`.
         standby: see `Abilities`.
-        on_term: called before the first entries of a term are applied, while the log still has them.
+        on_term: called before the first entries of a term are applied, while the log still has them:
+            `Runtime._tell_vetting_of_commit`.
         pace: if given, entries are applied in slices, between which the event loop does its other work.
         database: tells the pace what commands have cost their leader: see `Abilities`.
 

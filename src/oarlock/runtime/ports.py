@@ -34,6 +34,9 @@ class LogStorage(Protocol):
     The storage calls each append's `on_durable` callback when its data is durable: in write order, on the
     event loop's thread, and never before `append` has returned. If a write fails, the error is passed to the
     `on_durable` callbacks of that write and of all later writes. Nothing is retried.
+
+    `oarlock.storage.disk.DiskStorage` implements this, and `oarlock.storage.memory.MemoryStorage` without a
+    disk. `SnapshotWriter` also uses the former's `held_index`, and its methods that manage the disk's space.
     """
 
     @property
@@ -134,6 +137,9 @@ class SnapshotStorage(Protocol):
 
     If a storage has a true attribute `may_lose_files`, the runtime polls its blocking `is_missing(index)`.
     A snapshot that is missing or corrupt may be written again with the same index.
+
+    `oarlock.storage.snapshots.DiskSnapshots` implements this, and without a disk
+    `oarlock.storage.memory_snapshots.MemorySnapshots`.
     """
 
     def load(self) -> StoredSnapshot | None:
@@ -177,7 +183,8 @@ class SnapshotStorage(Protocol):
 class VettingCheck(Protocol):
     """Decides whether a member may participate in its cluster.
 
-    A member that may have lost its data must not participate. `oarlock.node.vetting` implements this.
+    A member that may have lost its data must not participate. `oarlock.node.vetting.Vetting` implements
+    this.
     """
 
     async def begin(
@@ -192,7 +199,7 @@ class VettingCheck(Protocol):
     ) -> None:
         """Call the callback `take_part` once this member may participate in Raft.
 
-        On data loss, raise `DataLost` or call `fail`.
+        On data loss, raise `DataLost` or call `fail`. These are `Runtime._participate` and `Runtime.fail`.
         """
 
     def obstacle(self) -> str:
@@ -231,6 +238,9 @@ class Transport(Protocol):
     addressee, and only if it comes from the member named as its sender. Messages usually arrive in the order
     in which they were sent, but this is not guaranteed. `send` never blocks, and does not raise if a peer
     cannot be reached. All queues are bounded.
+
+    `oarlock.transport.tcp.TcpTransport` implements this. A peer's messages and its requests for a snapshot
+    arrive in `oarlock.transport.inbound.InboundConnection.data_received`.
 
     A transport over slow links may also have a list `progress_observers`, and call these with a peer's ID
     while a message from that peer is arriving: see `oarlock.raft.backlog`. One that can tell a paused process

@@ -132,6 +132,9 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
 class Proposals(metaclass=Slotted):
     """The pending commands of one member's callers.
 
+    `ReadyLoop._propose` calls `send`. Once the entries are committed, `Applier` calls `commands`, and then
+    `applied` with their results. `Runtime.__init__` passes all of the callbacks.
+
     Args:
         origin: 64 random bits, which distinguish this process from all others that propose commands.
         first_batch: number of the first batch that is sent to the leader. The number must be random, so that

@@ -73,8 +73,7 @@ class Runtime(metaclass=Slotted):
         policy: when to write snapshots.
         group: identifies this group's messages if several groups share the transport.
         host: this process's clock, threads and randomness.
-        founding: the vetting check, which decides when this member may participate. Without one, the member
-            participates immediately.
+        vetting: decides when this member may participate. Without one, the member participates immediately.
         refuse_when_full: whether commands fail with `OutOfSpace` while the disk is full, or wait.
         backlog_seconds: how long a command may outlast its timeout while a slow link is making progress. This
             is for timeouts that the caller cannot choose.
@@ -108,7 +107,7 @@ class Runtime(metaclass=Slotted):
         group: int = 1,
         host: Host | None = None,
         limits: RuntimeLimits | None = None,
-        founding: VettingCheck | None = None,
+        vetting: VettingCheck | None = None,
         refuse_when_full: bool = False,
         backlog_seconds: float = 0.0,
     ) -> None:
@@ -148,7 +147,7 @@ class Runtime(metaclass=Slotted):
         self.pace = ApplyPace(self._clock, services)
         self.in_thread = self._host.in_thread
         self.limits = limits or RuntimeLimits()
-        self._vetting = founding
+        self._vetting = vetting
         self._refuse_when_full = refuse_when_full
         self._leaving: asyncio.Task[None] | None = None
         # These are created by `start`, around the recovered state:
@@ -342,7 +341,7 @@ class Runtime(metaclass=Slotted):
             observations=self.observations,
             events=self._events,
             on_configuration=self._on_configuration,
-            on_term=self._on_commit,
+            on_term=self._tell_vetting_of_commit,
             pace=None if standby is None else self.pace,
             standby=standby,
             database=database,
@@ -457,7 +456,7 @@ class Runtime(metaclass=Slotted):
             on_done: called once, perhaps before this method returns. The callback gets ``(result, None)``
                 when the command is durable on a majority and applied here, or ``(None, error)``:
                 `RequestTimeout`, `Busy`, `OutcomeUnknown`, `Stopped`, `UsageError` for a command that is too
-                large, or an error from the state machine.
+                large, or an error from the state machine. `Proposals._finish` calls it.
             request: passed to this member's state machine together with the data: see `Command.request`.
             timeout: seconds; None for the default.
             only_in: restricts the command to one term, in which this member is the leader. With `only_in`,
@@ -822,13 +821,13 @@ class Runtime(metaclass=Slotted):
         self.raft.peer_active(peer, self._clock())
         self._wake()
 
-    def _on_commit(self) -> None:
+    def _tell_vetting_of_commit(self) -> None:
         if self._vetting is not None:
             self._vetting.committed()
 
     def _on_configuration(self) -> None:
         self._addresses.update()
-        self._on_commit()
+        self._tell_vetting_of_commit()
         for observer in self.configuration_observers:
             observer(self.raft.configuration)
         if self.raft.removed:

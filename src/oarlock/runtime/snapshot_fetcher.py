@@ -79,7 +79,9 @@ class SnapshotFetcher:
 
     Args:
         storage: stores the fetched snapshots. If `storage` is None, this member cannot install snapshots.
-        on_installed: called with each snapshot that has replaced this member's log and state.
+        on_installed: called with each snapshot that has replaced this member's log and state:
+            `SnapshotWriter.installed`.
+        unload: see `Abilities`.
     """
 
     raft: Raft
@@ -113,7 +115,7 @@ class SnapshotFetcher:
 
         Args:
             then: called if the log already covers the fetched snapshot. The callback may still call
-                `install`.
+                `install`. Only a halted member has one: `Applier._resume`.
         """
         if self._closed:
             return
@@ -177,6 +179,7 @@ class SnapshotFetcher:
         if prepared is not None and stored is not None:
             with activity("loading"):
                 self.machine.install(prepared[1], snapshot.index)
+            # A machine may return its old state, to have it freed in steps: see `DecodedSnapshot`.
             self._garbage += getattr(prepared[1], "take_replaced", list)()
             free_some(self._garbage)
             if self._garbage and (self._freeing is None or self._freeing.done()):
@@ -254,9 +257,7 @@ class SnapshotFetcher:
         """Fetch until the snapshot is durable. Return an error message, or "" on success."""
         failures = 0
         while True:
-            receiver: SnapshotReceiver = await self._in_thread(
-                storage.receive, offer.snapshot, offer.size, offer.checksum
-            )
+            receiver = await self._in_thread(storage.receive, offer.snapshot, offer.size, offer.checksum)
             before = receiver.received
             try:
                 await self._receive(receiver, offer)
@@ -304,12 +305,12 @@ class SnapshotFetcher:
         self.received = received
         self.raft.snapshots.fetch_progress(received)
 
-    async def _in_thread(self, function: Callable[..., Any], *args: Any) -> Any:
+    async def _in_thread[T](self, function: Callable[..., T], *args: Any) -> T:
         """Call a function in a worker thread.
 
         On cancellation, wait for the function to return, because it may still be using the snapshot file.
         """
-        call = asyncio.ensure_future(self.host.in_thread(function, *args))
+        call: asyncio.Future[T] = asyncio.ensure_future(self.host.in_thread(function, *args))
         try:
             await asyncio.wait([call])  # unlike `await call`, this does not pass on a cancellation
         except asyncio.CancelledError:

@@ -153,7 +153,7 @@ class SnapshotWriter:
 
         This also keeps the log from taking the room for a snapshot of the current `size`.
         """
-        log: Any = self.log_storage
+        log: Any = self.log_storage  # Only a `DiskStorage` has the following methods.
         # While a snapshot is being written or received, the free space says little.
         is_steady = self._writing is None and self.raft.snapshots.fetching is None
         if is_steady and hasattr(log, "make_room"):
@@ -308,7 +308,7 @@ class SnapshotWriter:
     def check_data(self, stored: StoredSnapshot) -> None:
         """Begin to read a snapshot that the start has not read, and replace it if it is damaged."""
 
-        async def check(storage: Any) -> None:
+        async def check(storage: Any) -> None:  # Only `DiskSnapshots` leaves a snapshot unread.
             try:
                 await self.host.in_thread(
                     storage.check, stored, lambda: self.newest is stored and not self._closed
@@ -365,7 +365,10 @@ class SnapshotWriter:
     # ---- Writing
 
     def take(self) -> None:
-        """Write a snapshot of the applied state, with the leader's permission or for a follower."""
+        """Write a snapshot of the applied state, with the leader's permission or for a follower.
+
+        The permission that `_request_if_due` asks for arrives as `Ready.take_snapshot`, in `Applier`.
+        """
         self._permitted.set()
         if self._closed or self._writing is not None:
             return  # the one that is being written is enough

@@ -13,6 +13,12 @@ OpenSnapshot = Callable[[int], SnapshotReader | None]
 
 
 class _Callbacks(NamedTuple):
+    """What a group has registered.
+
+    For a member's Raft group, `Runtime._register` passes these, and its messages go to `ReadyLoop.receive`.
+    Until the member participates, they go to `Vetting.heard`. `OutOfBandChannel` has a group of its own.
+    """
+
     on_messages: Callable[[list[Message]], None]
     on_lost: Callable[[NodeId], None] | None
     on_removed: Callable[[NodeId], None] | None
@@ -31,6 +37,7 @@ class BaseTransport[Place]:
         self._callbacks: dict[int, _Callbacks] = {}
         self._removed: dict[int, frozenset[NodeId]] = {}
         self._snapshots: dict[int, OpenSnapshot] = {}
+        """What opens each group's snapshots. A member passes `SnapshotWriter.open`."""
 
     def register(
         self,
@@ -73,7 +80,7 @@ class BaseTransport[Place]:
     def peer_stopped(self, peer: NodeId) -> None:
         """Notify a peer's Raft groups, in the next loop iteration, that the peer's process has exited."""
         for group in self._groups_of(peer):
-            asyncio.get_running_loop().call_soon(self._run_callback, group, "on_lost", peer)
+            asyncio.get_running_loop().call_soon(self._deliver_lost, group, peer)
 
     def _report_progress(self, peer: NodeId) -> None:
         for observer in self.progress_observers:
@@ -109,11 +116,15 @@ class BaseTransport[Place]:
 
     def _notify_removed(self, group: int, peer: NodeId) -> None:
         """Notify a Raft group, in the next loop iteration, that a peer reported this member's removal."""
-        asyncio.get_running_loop().call_soon(self._run_callback, group, "on_removed", peer)
+        asyncio.get_running_loop().call_soon(self._deliver_removed, group, peer)
 
-    def _run_callback(self, group: int, name: str, peer: NodeId) -> None:
-        if (callbacks := self._callbacks.get(group)) and (callback := getattr(callbacks, name)):
-            callback(peer)
+    def _deliver_lost(self, group: int, peer: NodeId) -> None:
+        if (callbacks := self._callbacks.get(group)) and callbacks.on_lost:
+            callbacks.on_lost(peer)
+
+    def _deliver_removed(self, group: int, peer: NodeId) -> None:
+        if (callbacks := self._callbacks.get(group)) and callbacks.on_removed:
+            callbacks.on_removed(peer)
 
     def _dispatch(self, group: int, messages: list[Message]) -> None:
         if callbacks := self._callbacks.get(group):

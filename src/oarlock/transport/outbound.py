@@ -82,6 +82,7 @@ class Link:
         on_connection: called with True and "" on connect, and with False and the reason on disconnect.
         on_round_trip: called every few seconds with the round-trip time in seconds.
         on_frame: called with each frame of messages that the peer sends back. It may raise `WireError`.
+            `TcpTransport._update_links` passes all five callbacks.
 
     Attributes:
         name: the peer's name in log messages, or its ID until the name is known.
