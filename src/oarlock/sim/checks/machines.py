@@ -56,8 +56,8 @@ class WithAbilities(ABC):
     @abstractmethod
     def abilities(self) -> Abilities: ...
 
-    def services(self) -> Services:
-        return Services()
+    @abstractmethod
+    def services(self) -> Services: ...
 
 
 class AdapterWrapper(WithAbilities):

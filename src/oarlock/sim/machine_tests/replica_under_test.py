@@ -11,13 +11,15 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 
 import msgspec
 
 from oarlock.errors import CommandFailed, OarlockError
 from oarlock.library.sequencing.database import SequencedDatabase
 from oarlock.library.versions.logged_calls import call_in, plain_result
+from oarlock.library.versions.peer_table import PeerTable
+from oarlock.library.versions.rollout import Rollout
 from oarlock.machine import Capture, CaptureFailed, Command, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
@@ -29,6 +31,7 @@ from oarlock.machine.levels import LEVEL
 from oarlock.machine.ports import Diverged
 from oarlock.machine.values.calls import run_query, spec_of
 from oarlock.runtime.abilities import Abilities
+from oarlock.runtime.owner import Services
 from oarlock.sim.checks.machines import WithAbilities
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
 from oarlock.sim.machine_tests.databases import (
@@ -74,7 +77,7 @@ def failure_of_check(check: Check, adapter: MachineAdapter, machine: object) -> 
         return wrong
 
 
-class ReplicaUnderTest(WithAbilities):
+class ReplicaUnderTest(WithAbilities, Services):
     """One simulated replica of a user's state machine, which is compared with the other replicas.
 
     Args:
@@ -114,6 +117,7 @@ class ReplicaUnderTest(WithAbilities):
         self._replica = replica
         self._ledger = ledger
         self._check = check
+        self._rollout: Rollout | None = None
         with self.environment.entered():
             self.machine = make()
         self.adapter = MachineAdapter(self.machine)
@@ -134,6 +138,18 @@ class ReplicaUnderTest(WithAbilities):
             executor=self.executor, is_fit=lambda: True, senders=AnySender(), keeper=None
         )
         return replace(plain, database=database)
+
+    def services(self) -> Services:
+        return self
+
+    def make_rollout(self, table: PeerTable) -> Rollout:
+        """Return what negotiates this replica's upgrades. From now on, it also explains timeouts."""
+        self._rollout = Rollout(table, self.adapter)
+        return self._rollout
+
+    @override
+    def explain_wait(self) -> str:
+        return "" if self._rollout is None else self._rollout.explain_wait()
 
     @property
     def name(self) -> str:

@@ -17,7 +17,6 @@ import msgspec
 from oarlock.errors import CommandFailed, IncompatibleCode, OarlockError, UsageError, WrongVersion
 from oarlock.library.versions.logged_calls import executed_in
 from oarlock.library.versions.peer_table import PeerTable
-from oarlock.library.versions.rollout import Rollout
 from oarlock.machine import Capture, Command, Machine, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.entries import Fault, Subject
@@ -146,7 +145,7 @@ class MachineWorkload:
         replica = self._replicas[member.name]
         if member.runtime is not None and (self.upgrade is not None or replica.adapter.code_version > 1):
             table = PeerTable(member.runtime)
-            member.spawn(Rollout(table, replica.adapter).run())
+            member.spawn(replica.make_rollout(table).run())
             member.spawn(table.run())
         if member.runtime is not None:
             self._timers.start(member, member.runtime, replica, has_tables=bool(self._schema))
