@@ -83,7 +83,7 @@ async def _probe(recovered: RecoveredMember, environment: Environment) -> str:
             await asyncio.sleep(_PAUSE_SECONDS)
 
     transport = await environment.make_transport(recovered.cluster_id, recovered.member.id, lambda *_: None)
-    transport.handshaker.guard = _RejectAllPeers()
+    transport.handshaker.set_guard(_RejectAllPeers())
     try:
         await transport.start()
         with suppress(TimeoutError):

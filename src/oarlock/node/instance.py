@@ -167,7 +167,7 @@ class MemberInstance(Owner):
         self.transport = transport = await environment.make_transport(
             cluster_id, member_id, lambda peer, seconds: self.runtime.observations.round_trip(peer, seconds)
         )
-        transport.handshaker.process = environment.random.getrandbits(64)
+        transport.handshaker.announce_process(environment.random.getrandbits(64))
         self.vetting = Vetting(
             incarnations,
             transport,

@@ -59,7 +59,7 @@ class Lobby(HandshakePolicy):
     async def listening(self) -> AsyncIterator[None]:
         """Listen on the peer port. Raises `UsageError` if that is impossible."""
         transport = await self._environment.make_transport(0, NOBODY, lambda peer, seconds: None)
-        transport.handshaker.guard = self
+        transport.handshaker.set_guard(self)
         transport.answer_joins(lambda join: replace(_EMPTY, presence=self._own))
         try:
             await transport.start()

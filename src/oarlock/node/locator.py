@@ -82,7 +82,7 @@ class Locator:
             own = replace(own, connected=self._connected(), replaces_caller=self._has_replaced(caller))
             has_vote_to_give = caller.is_stopping or caller.member.id == self._runtime.leader_id
             if has_vote_to_give and own.may_vote and not self._runtime.raft.may_stand():
-                self._runtime.departure.offered_until = self._clock() + _OFFER_SECONDS
+                self._runtime.departure.note_offer(self._clock() + _OFFER_SECONDS)
         return HelloRejected("it is a member", RejectionCode.BUSY, presence=own)
 
     async def prepare(self, is_rejected: bool) -> None:

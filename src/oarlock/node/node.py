@@ -221,7 +221,7 @@ class Node:
         await self.instance.parts.aclose()
 
     async def _part(self, runtime: Runtime) -> None:
-        runtime.departure.is_near = runtime.departure.has_begun = True
+        runtime.departure.begin()
         if successor := await runtime.hand_over():
             _log.info("transferred leadership to %x", successor)
         locator = self.instance and self.instance.locator

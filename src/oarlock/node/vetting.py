@@ -194,7 +194,7 @@ class Vetting(HandshakePolicy):
         self._report: WaitingLog | None = None
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        transport.handshaker.guard = self
+        transport.handshaker.set_guard(self)
         if record.unconfirmed and not skip:
             transport.ask_founders(record.unconfirmed)
 

@@ -35,6 +35,23 @@ class Departure:
     offered_until: float = -math.inf
     """Until when, on the loop's clock, a peer may still act on this member's offer to take its vote."""
 
+    def expect(self) -> None:
+        """Note that the member will probably stop soon."""
+        self.is_near = True
+
+    def cancel(self) -> None:
+        """Undo `expect`."""
+        self.is_near = False
+
+    def begin(self) -> None:
+        self.is_near = self.has_begun = True
+
+    def expect_restart(self) -> None:
+        self.is_restart = True
+
+    def note_offer(self, until: float) -> None:
+        self.offered_until = until
+
 
 @dataclass(eq=False)
 class Handovers:

@@ -211,7 +211,7 @@ class Server(Application, Services):
             silence_max=settings.election_timeout,
             on_round_trip=on_round_trip,
         )
-        transport.handshaker.unlogged_renewals = settings.unlogged_renewals
+        transport.handshaker.announce_renewals(are_unlogged=settings.unlogged_renewals)
         return transport
 
     def abilities(self, machine: Machine) -> Abilities:

@@ -53,6 +53,7 @@ class Handshaker:
             or 0.
 
     Attributes:
+        guard: see `set_guard`.
         process: a random number that tells this process from others with the same member ID, or 0.
         incarnation: this member's random data directory ID until bootstrap completes, and 0 afterwards.
         unlogged_renewals: whether this member renews leases without writing to the Raft log.
@@ -75,6 +76,22 @@ class Handshaker:
         self.process = 0
         self._process_of = process_of
         self.unlogged_renewals = False
+
+    def set_guard(self, guard: HandshakePolicy) -> None:
+        """Let a policy override the handshakes. It needs the transport, and so is built after this object.
+
+        That of an open member is `oarlock.node.vetting.Vetting`.
+        """
+        self.guard = guard
+
+    def announce_process(self, process: int) -> None:
+        self.process = process
+
+    def announce_incarnation(self, incarnation: int) -> None:
+        self.incarnation = incarnation
+
+    def announce_renewals(self, *, are_unlogged: bool) -> None:
+        self.unlogged_renewals = are_unlogged
 
     def hello(self, to: NodeId, urls: tuple[str, ...] = ()) -> Hello:
         """Return the `Hello` to send to a peer."""

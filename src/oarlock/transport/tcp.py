@@ -176,7 +176,7 @@ class TcpTransport(BaseTransport[Address]):
 
     def ask_founders(self, incarnation: int) -> None:
         """Announce this data directory ID (`incarnation`) in all future handshakes; pass 0 to stop."""
-        self.handshaker.incarnation = incarnation
+        self.handshaker.announce_incarnation(incarnation)
 
     def disconnect(self, peer: NodeId) -> None:
         """Close a peer's inbound connections, which forces a new handshake."""

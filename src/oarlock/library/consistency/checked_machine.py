@@ -142,6 +142,10 @@ class CheckedMachine(metaclass=Slotted):
         self._previous_sources = self._majority_sources = 0
         """The `Code.sources` that this member ran before, and that a majority of the members runs."""
 
+    def capture_with(self, captures: LargeCaptures) -> None:
+        """Capture a large state in the background from now on. That needs the runtime, which is younger."""
+        self.captures = captures
+
     @property
     def applied_index(self) -> int:
         return self.adapter.applied_index

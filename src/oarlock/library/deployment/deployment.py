@@ -105,7 +105,7 @@ class Deployment:
         runtime, roster = self._runtime, self._roster
         self._is_active.set()
         self._tunnels = Tunnels(self._send_segment, self._service.protocol, runtime.random.getrandbits(48))
-        self._router = self._frontend.reads.router = Router(
+        self._router = Router(
             roster,
             self._machine.adapter,
             self._tunnels,
@@ -113,6 +113,7 @@ class Deployment:
             self.switch.awaits_first_build,
             self._frontend.admission.wake,
         )
+        self._frontend.reads.route_through(self._router)
         subscribe(runtime, Segment, self._tunnels.receive)
         subscribe(runtime, Acceptance, self._log_acceptance)
         runtime.startup.require_for_health(Step.BUILD, self._health_problem)

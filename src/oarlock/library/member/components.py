@@ -154,7 +154,7 @@ class Components(Services):
         """
         self._runtime, machine, adapter = runtime, self.machine, self.machine.adapter
         self.tasks = tasks = Tasks(runtime, parts)
-        machine.captures = LargeCaptures(  # The machine is older than the runtime.
+        captures = LargeCaptures(
             runtime,
             adapter,
             may_fork=self._may_fork,
@@ -162,7 +162,8 @@ class Components(Services):
             is_urgent=lambda: self.builds.awaits_snapshot(),
             unproposed=lambda: self.frontend.admission.waiting_calls(),
         )
-        parts.push_async_callback(machine.captures.close)
+        machine.capture_with(captures)
+        parts.push_async_callback(captures.close)
         self._sends_snapshots = not has_stable_commands(machine)
         trusted = asyncio.Event()
         trusted.set()

@@ -74,6 +74,10 @@ class Reads:
         self._tick_began = 0.0
         self._has_reported_rollback = False
 
+    def route_through(self, router: Routing) -> None:
+        """Let a router decide where calls run from now on. `Deployment` creates it when a build appears."""
+        self.router = router
+
     @property
     def time(self) -> float:
         """This member's estimate of the current cluster time, in seconds."""

@@ -87,7 +87,8 @@ class SharedService(Service):
         server = await self._loop.create_unix_server(self.protocol, sock=listener)
         updating = asyncio.create_task(self._send_updates())
         await self._exit.wait()
-        self._departure.is_restart = bool(self._codes)  # These workers start the next process.
+        if self._codes:
+            self._departure.expect_restart()  # These workers start the next process.
         updating.cancel()
         server.close()
         for connection in list(self.connections):
@@ -116,7 +117,7 @@ class SharedService(Service):
             self._early.add(connection)
         self._timer.cancel()
         self._access.has_worker = True  # It stays so, because a reload should not move the leadership.
-        self._departure.is_near = False
+        self._departure.cancel()
         self._exit_if_outdated()
         if not self._exiting:
             self.release_worker()
@@ -150,7 +151,7 @@ class SharedService(Service):
             self._held = None
 
     def _prepare_to_stop(self, last: Connection) -> None:
-        self._departure.is_near = True
+        self._departure.expect()
         expected = self._greeting.settings.origin.bootstrap_expect
         is_waiting = self._hold(last)
         # Lingering would only delay a successor that starts once the waiting worker has exited.

@@ -425,7 +425,7 @@ class SimMember(Application, Services):
             cluster_id=cluster_id,
             silence_max=self.parameters.election_timeout,
         )
-        self.transport.handshaker.unlogged_renewals = self.parameters.unlogged_renewals
+        self.transport.handshaker.announce_renewals(are_unlogged=self.parameters.unlogged_renewals)
         return self.transport
 
     def on_state(self, state: State) -> None:

@@ -245,7 +245,7 @@ class SimTransport(BaseTransport[str]):
 
     def ask_founders(self, incarnation: int) -> None:
         """Repeat the handshake with all peers, to announce this member's data directory ID at bootstrap."""
-        self.handshaker.incarnation = incarnation
+        self.handshaker.announce_incarnation(incarnation)
         for peer in self._peers():
             self._send_hello(peer)
 
