@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from oarlock.errors import StorageError
+from oarlock.library.versions.rollout import Rollout
 from oarlock.sim.machine_tests.operations import Operations
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest
 from oarlock.sim.machine_tests.workload import MachineWorkload
@@ -21,7 +22,7 @@ def first_run(*, sessions: bool) -> tuple[Report, MachineWorkload]:
     return run(sessions=sessions)
 
 
-def run(*, sessions: bool) -> tuple[Report, MachineWorkload]:
+def run(*, sessions: bool, cls: type[Counter] = Counter) -> tuple[Report, MachineWorkload]:
     parameters = Parameters(
         members=3,
         workload="machine",
@@ -31,9 +32,7 @@ def run(*, sessions: bool) -> tuple[Report, MachineWorkload]:
         request_timeout=0.2,
         think_seconds=0.01,
     )
-    workload = MachineWorkload(
-        Counter, Operations(Counter(), [(Counter.add, lambda _: 1)]), sessions=sessions
-    )
+    workload = MachineWorkload(cls, Operations(cls(), [(Counter.add, lambda _: 1)]), sessions=sessions)
     report = Simulation(Plan(seed=2, parameters=parameters, faults=CUTS), workload=workload).run()
     assert report.failure is None
     return report, workload
@@ -63,6 +62,23 @@ def test_without_sessions_clients_try_once_and_some_outcomes_stay_unknown() -> N
 @pytest.mark.slow
 def test_equal_plans_give_equal_runs() -> None:
     assert run(sessions=True)[0].digest == first_run(sessions=True)[0].digest
+
+
+class Versioned(Counter, version=2):
+    pass
+
+
+@pytest.mark.slow
+def test_a_timeout_gets_its_reason_from_the_rollout(monkeypatch: pytest.MonkeyPatch) -> None:
+    reasons, explain = [], Rollout.explain_wait
+
+    def spy(rollout: Rollout) -> str:
+        reasons.append(explain(rollout))
+        return reasons[-1]
+
+    monkeypatch.setattr(Rollout, "explain_wait", spy)
+    assert run(sessions=False, cls=Versioned)[0].unknown > 0
+    assert reasons
 
 
 def test_a_snapshot_that_the_member_abandons_is_not_reported_as_a_fault_of_the_machine() -> None:
