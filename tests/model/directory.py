@@ -139,7 +139,8 @@ class _Node(node.Node):
             random=Random(0),
             date=lambda: 0,
         )
-        super().__init__(settings, SimpleNamespace(can_reopen=can_reopen), environment)
+        application = SimpleNamespace(can_reopen=can_reopen, on_state=lambda state: None)
+        super().__init__(settings, application, environment)
 
     @asynccontextmanager
     async def _waiting_for(self, seconds: float | None) -> AsyncIterator[None]:

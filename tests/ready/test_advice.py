@@ -26,6 +26,7 @@ ELSEWHERE = (
     "library/backup/roll_forward.py",
     "library/member/sql_requests.py",
     "library/past/past.py",
+    "monitoring/status_pages.py",
     "ready/dashboard/",
     "ready/stuck_queues.py",
     "ready/tie_breaker.py",

@@ -103,8 +103,9 @@ def test_a_prediction_is_judged_and_the_code_is_shown(lab: str, open_page: Pages
     expect(page.locator("#story")).not_to_contain_text("would not vote")
     page.get_by_role("button", name="Yes, n3 asks first").click()
     expect(page.locator("#verdict")).to_have_text("Not quite. The answer is: No.")
-    page.get_by_role("button", name="Show the code").click()
+    # The page ignores a click on a place that playback has only just changed, but not a key.
+    page.get_by_role("button", name="Show the code").press("Enter")
     expect(page.locator("#code mark", has_text="up_to_date").first).to_be_visible()
-    page.get_by_role("button", name="restart").click()
-    page.get_by_role("button", name="Back to the lesson").click()
+    page.get_by_role("button", name="restart").press("Enter")
+    page.get_by_role("button", name="Back to the lesson").press("Enter")
     expect(page.locator("#step")).to_contain_text("4 of")
