@@ -217,7 +217,7 @@ def check_lowest(wheel: Path, directory: Path, *, is_full: bool) -> None:
     python = new_environment(directory / "lowest")
     install(python, "--only-binary=:all:", wheel, *lowest_versions())
     try_server(python, directory)
-    run_tests(python, "tests/flask", "-m", "not peers and not processes")
+    run_tests(python, "tests/flask", "-m", "not peers and not processes and not lengthy")
     if is_full:
         run_tests(python)
 

@@ -5,7 +5,7 @@
 | `first` | none, or `promise` | `make test` |
 | `faults` | `slow`, `processes` or `repeated` | `make test-faults` |
 | `peers` | `peers`, or a fixture that provides etcd, a browser or the previous release | `make test-peers` |
-| `lengthy` | `lengthy` | `RELEASE=1 make test-all`, and every night |
+| `lengthy` | `lengthy`, and the further cases of `sampled` and `repeated` | `.ci/run release`, and every night |
 | `mutations` | `mutations` | `make mutations` |
 | `types` | `types` | `make check` |
 
@@ -17,7 +17,9 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Generator, Sequence
+import zlib
+from collections import defaultdict
+from collections.abc import Generator, Iterator, Sequence
 from typing import Any
 
 import pytest
@@ -82,7 +84,25 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.peers)
 
 
+def further_cases(items: list[pytest.Item]) -> Iterator[pytest.Item]:
+    """Yield the cases beyond the sample of each test. Of its repetitions in other setups, one is the sample.
+
+    The choice only depends on the names of the cases, so every run has the same sample.
+    """
+    cases = defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("repeated"):
+            cases[item.nodeid.partition("[")[0], "repeated", 1].append(item)
+        elif sampled := item.get_closest_marker("sampled"):
+            cases[item.nodeid.partition("[")[0], "sampled", sampled.args[0]].append(item)
+    for (_, _, size), each in cases.items():
+        yield from sorted(each, key=lambda item: zlib.crc32(item.nodeid.encode()))[size:]
+
+
+@pytest.hookimpl(tryfirst=True)  # `-m` has to see the new markers.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    for item in further_cases(items):
+        item.add_marker(pytest.mark.lengthy)
     if chosen := config.getoption("--tier"):
         config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in chosen])
         items[:] = [item for item in items if tier_of(item) in chosen]
