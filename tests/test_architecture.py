@@ -309,6 +309,7 @@ def test_pure_modules_take_randomness_as_an_argument(path: Path) -> None:
             assert made not in {"Random", "random.Random"}, f"{label(path)}:{node.lineno} makes a generator"
 
 
+@pytest.mark.slow
 @holds_for_each(PURE_PATHS)
 def test_pure_modules_call_nothing_impure(path: Path) -> None:
     """They use no files and no console. `id()` and `hash()` differ between two equal runs."""
@@ -360,6 +361,7 @@ def test_only_the_adapter_assigns_its_attributes() -> None:
     assert found == {("machine/execution/on_every_member.py", "changed_at")}
 
 
+@pytest.mark.slow
 def test_http2_uses_asyncio_in_one_file_only() -> None:
     users = {
         label(path) for path in modules() if any(name.startswith("asyncio") for _, name in imports(path))

@@ -60,6 +60,7 @@ PARSERS: dict[str, tuple[Callable[[bytes], Any], type[Exception], bytes]] = {
 NESTED = st.sampled_from([b"\x91", b"\x81\xa0", b"["]).map(lambda opening: opening * 5000)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PARSERS)
 @given(data=st.data())

@@ -69,6 +69,7 @@ def test_the_readme_repeats_the_figures_of_the_performance_page() -> None:
     assert headlines <= set(number.findall((ROOT / "docs/reference/performance.md").read_text()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name)
 def test_every_link_has_a_target(path: Path) -> None:
     for target, anchor in LINK.findall(path.read_text()):
@@ -140,6 +141,7 @@ def check_command(arguments: str) -> None:
     assert set(given) <= known, f"oarlock {arguments}: no such option: {sorted(set(given) - known)}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name)
 def test_every_command_that_is_shown_exists_with_its_options(path: Path) -> None:
     for arguments in commands(path):
@@ -158,6 +160,7 @@ def test_the_configuration_page_is_up_to_date() -> None:
     assert script["PAGE"].read_text() == script["page"](), "run scripts/generate_configuration.py"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name)
 def test_every_python_example_compiles(path: Path) -> None:
     for code in blocks(path, "python"):

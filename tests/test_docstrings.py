@@ -22,6 +22,7 @@ def docstrings(package: str) -> Iterator[tuple[str, str]]:
                 yield f"{path.relative_to(SOURCE)}:{node.body[0].lineno}", text
 
 
+@pytest.mark.sampled(19)
 @pytest.mark.slow
 @pytest.mark.parametrize("package", PACKAGES)
 def test_the_first_line_of_a_docstring_stands_alone(package: str) -> None:

@@ -50,6 +50,7 @@ async def test_the_program_for_users_of_etcd3_works(server: str, tmp_path: Path,
     )
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.processes
 @pytest.mark.parametrize("build", [None, "4f2a9c1"])
 def test_flask_answers_from_the_replicated_state(tmp_path: Path, build: str | None) -> None:

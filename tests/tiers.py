@@ -5,7 +5,7 @@
 | `first` | none, or `promise` | `make test` |
 | `faults` | `slow`, `processes` or `repeated` | `make test-faults` |
 | `peers` | `peers`, or a fixture that provides etcd, a browser or the previous release | `make test-peers` |
-| `lengthy` | `lengthy`, and the further cases of `sampled` and `repeated` | `.ci/run release`, and every night |
+| `lengthy` | `lengthy`, and further cases of `sampled` and `repeated` | `.ci/run release`, and every night |
 | `mutations` | `mutations` | `make mutations` |
 | `types` | `types` | `make check` |
 

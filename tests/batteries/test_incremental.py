@@ -57,6 +57,7 @@ CHANGES: list[Callable[[Depot, int], Any]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_neither_a_capture_nor_the_commands_notice_each_other(seed: int) -> None:
     dice = random.Random(seed)

@@ -69,6 +69,7 @@ def test_objects_are_kept_exactly_as_arguments_in_snapshots_and_as_results() -> 
             assert str(each.orders.get().item) == str(ITEM.prices[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [Price(Decimal(1), PARTY), (1, "a"), PARTY, UUID(int=1)], ids=repr)
 def test_keys_can_be_objects(key: Any) -> None:
     kind = tuple[int, str] if type(key) is tuple else type(key)

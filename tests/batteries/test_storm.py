@@ -70,7 +70,7 @@ def draw(random: Random) -> tuple[Any, ...]:
     return (getattr(USUAL, method), *arguments)
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_the_batteries_survive_the_storm() -> None:
     storm(
         Everything,

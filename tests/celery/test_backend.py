@@ -166,6 +166,7 @@ def test_a_wait_without_a_timeout_ends_if_the_result_has_no_room(shop, oarlock_m
     pool.shutdown()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["budget", "cluster"])
 def test_the_latest_ends_evict_the_oldest_ones(shop: Shop, oarlock_member: Any, limit: str) -> None:
     backend, cluster = shop.app.backend, oarlock_member.client

@@ -135,6 +135,7 @@ def test_a_standby_that_is_stopped_by_a_signal_delays_nobody(app: App, caplog: A
         assert lock.token
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "missed"),
     [
@@ -229,6 +230,7 @@ def register(sender, **_):
 """
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 def test_celery_beat_sends_the_same_tasks_to_the_same_queues(oarlock_member: Any, tmp_path: Path) -> None:
     (tmp_path / "proj.py").write_text(PROJECT)

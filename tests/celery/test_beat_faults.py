@@ -242,6 +242,7 @@ def test_deployments_with_their_own_prefixes_have_their_own_schedulers(app: App,
     assert ours.size() == 1
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 def test_each_recorded_run_is_one_task_although_schedulers_are_killed(
     shop: Shop, oarlock_member: Any

@@ -201,6 +201,7 @@ def test_a_worker_can_prefer_some_queues(
             assert "".join(argument(next(messages)) for _ in order) == order
 
 
+@pytest.mark.slow
 def test_the_durable_queues_of_monitors_and_pings_end_with_them(shop: Shop, oarlock_member: Any) -> None:
     for kind in ("event", "control"):
         shop.app.conf.update({f"{kind}_queue_durable": True, f"{kind}_queue_exclusive": False})

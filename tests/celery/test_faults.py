@@ -79,6 +79,7 @@ def test_a_chord_and_other_tasks_outlive_a_leader_that_hangs_and_dies(members: M
     assert shop.ledger("total") == [[1, 2, 3]]
 
 
+@pytest.mark.lengthy
 def test_a_rolling_restart(members: Members, shop: Shop) -> None:
     with traffic(shop):
         for name in "abc":
@@ -87,6 +88,7 @@ def test_a_rolling_restart(members: Members, shop: Shop) -> None:
             progress(shop)
 
 
+@pytest.mark.lengthy
 def test_all_members_pause_for_longer_than_requests_and_leases_last(members: Members, shop: Shop) -> None:
     workers = [shop.worker("--queues celery", lease=4), shop.worker("--queues mail --pool gevent", lease=4)]
     with ExitStack() as pause:
@@ -117,6 +119,7 @@ def test_the_8_tasks_of_a_killed_worker_return_with_its_lease(members: Members, 
     assert sorted(shop.ledger("note")) == list(range(8))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
 def test_a_frozen_worker_does_not_start_the_tasks_that_it_has_lost(members: Members, shop: Shop, pool: str):
     with connect(members.client_file, request_timeout=PATIENCE) as cluster:

@@ -173,6 +173,7 @@ def outcome(case: Case, directory: Path, **settings: Any) -> object:
             return type(error).__name__
 
 
+@pytest.mark.sampled(9)
 @pytest.mark.filterwarnings("ignore::kombu.transport.virtual.base.UndeliverableWarning")
 @pytest.mark.parametrize("name", CASES)
 def test_oarlock_does_what_redis_does_or_the_manual_lists_the_difference(

@@ -63,6 +63,7 @@ def fresh_warnings() -> None:
     warn_once.cache_clear()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fresh_warnings")
 @pytest.mark.parametrize(
     ("settings", "named"),

@@ -19,6 +19,7 @@ from tests.polling import PATIENCE
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("pool", ["prefork", "threads", "gevent", "solo"])
 def test_a_worker_runs_what_was_sent_before_and_after_its_start(shop: Shop, pool: str) -> None:
     early = [shop.note.apply_async([priority], priority=priority) for priority in (9, 0, 4)]

@@ -222,6 +222,7 @@ for _ in range(30):
         assert other.replica.proposed
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 async def test_threads_loops_and_forks_share_a_client_under_stress(member: SingleMember) -> None:
     async with member.client() as client:

@@ -353,6 +353,7 @@ def reference(
     return _REFERENCES[story]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("story", STORIES)
 def test_oarlock_prints_what_etcdctl_prints(
     reference: list[tuple[str, str]],
@@ -368,6 +369,7 @@ def test_oarlock_prints_what_etcdctl_prints(
         assert ours.run(line) == expected, line
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("story", [*STORIES, *ETCDCTLS])
 def test_etcdctl_prints_of_us_what_it_prints_of_etcd(
     reference: list[tuple[str, str]], server: Callable[..., str], etcdctl: Program, tmp_path: Path
@@ -377,6 +379,7 @@ def test_etcdctl_prints_of_us_what_it_prints_of_etcd(
         assert ours.run(line) == expected, line
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("story", ["transactions", "leases", "members"])
 def test_it_prints_the_same_with_certificates_and_a_password(
     story: str, server: Callable[..., str], etcdctl: Program, tmp_path: Path

@@ -65,6 +65,7 @@ async def said(directory: Path, modules: Path, program: tuple[str, ...], size: i
     return result.stdout.splitlines()
 
 
+@pytest.mark.lengthy
 async def test_a_node_program_prints_the_same_with_oarlock_and_etcd(
     tmp_path: Path, node_modules: Path, etcd_binary: str
 ) -> None:

@@ -67,6 +67,7 @@ async def pair(etcd_binary: str, etcd_release: tuple[int, ...]) -> AsyncIterator
         yield servers
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.timeout(60 + SEQUENCES)
 @pytest.mark.parametrize("part", range(PARTS))
 async def test_random_sequences_are_answered_as_by_a_real_etcd(pair: Pair, part: int) -> None:

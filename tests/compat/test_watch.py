@@ -95,6 +95,7 @@ async def follow(client: Client, begun: asyncio.Event, revision: int = 0) -> lis
     return seen
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["etcd", "oarlock"])
 async def test_watches_continue_at_another_member_when_theirs_is_killed(
     tmp_path: Path, etcd_binary: str, kind: str

@@ -47,6 +47,7 @@ def test_the_limits_that_need_much_data_are_where_they_were(path: Path) -> None:
     assert found is None, found
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("path", SMALL, ids=label)
 def test_a_follower_that_restarts_from_snapshots_reaches_the_recorded_states(path: Path) -> None:

@@ -271,6 +271,7 @@ EDITS_AFTER_A_CRASH: dict[str, tuple[dict[str, str], str]] = {
 }
 
 
+@pytest.mark.slow
 def test_the_advice_offers_an_alias_for_an_enum_member_with_a_new_name_and_value(stored, tmp_path) -> None:
     data = shutil.copytree(stored / "stopped", tmp_path / "data")
     source = edited(PROGRAM, {"    PAID = 2\n": "    SETTLED = 9\n"})
@@ -288,12 +289,14 @@ def check_advice(data: Path, edits: dict[str, str], expected: str) -> None:
         assert expected in replica.query(program.Shop.shown)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.slow
 @pytest.mark.parametrize("edit", EDITS)
 def test_an_edit_starts_once_the_advice_is_followed(stored: Path, tmp_path: Path, edit: str) -> None:
     check_advice(shutil.copytree(stored / "stopped", tmp_path / "data"), *EDITS[edit])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("edit", EDITS_AFTER_A_CRASH)
 def test_the_log_is_replayed_once_the_advice_is_followed(stored: Path, tmp_path: Path, edit: str) -> None:

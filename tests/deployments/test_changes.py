@@ -90,6 +90,7 @@ def test_a_new_command(tmp_path: Path) -> None:
     run(tmp_path, undeclared, declared)
 
 
+@pytest.mark.lengthy
 def test_a_new_parameter(tmp_path: Path) -> None:
     def undeclared(cluster: Deployment) -> None:
         open_bank(cluster)
@@ -115,6 +116,7 @@ def test_a_new_parameter(tmp_path: Path) -> None:
     run(tmp_path, undeclared, declared)
 
 
+@pytest.mark.lengthy
 def test_changed_logic(tmp_path: Path) -> None:
     def undeclared(cluster: Deployment) -> None:
         open_bank(cluster)
@@ -156,6 +158,7 @@ def lacks_deposit(make: type, reason: str) -> Scenario:
     return undeclared
 
 
+@pytest.mark.lengthy
 def test_a_changed_type(tmp_path: Path) -> None:
     def declared(cluster: Deployment) -> None:
         open_bank(cluster)
@@ -169,6 +172,7 @@ def test_a_changed_type(tmp_path: Path) -> None:
     run(tmp_path, lacks_deposit(banks.Numbered, "not of the type int"), declared)
 
 
+@pytest.mark.lengthy
 def test_a_rename(tmp_path: Path) -> None:
     def declared(cluster: Deployment) -> None:
         open_bank(cluster)
@@ -182,6 +186,7 @@ def test_a_rename(tmp_path: Path) -> None:
     run(tmp_path, lacks_deposit(banks.Renamed, "no command 'deposit'"), declared)
 
 
+@pytest.mark.lengthy
 def test_a_removal(tmp_path: Path) -> None:
     def declared(cluster: Deployment) -> None:
         open_bank(cluster)
@@ -195,6 +200,7 @@ def test_a_removal(tmp_path: Path) -> None:
     run(tmp_path, lacks_deposit(Accounts, "no command 'deposit'"), declared)
 
 
+@pytest.mark.lengthy
 def test_a_new_field(tmp_path: Path) -> None:
     def undeclared(cluster: Deployment) -> None:
         open_club(cluster)
@@ -228,6 +234,7 @@ def visits(cluster: Deployment) -> list[Any]:
         return [None]
 
 
+@pytest.mark.lengthy
 def test_a_new_part(tmp_path: Path) -> None:
     def undeclared(cluster: Deployment) -> None:
         """Only the members that ran `join` with the new code have counted it."""
@@ -255,6 +262,7 @@ def test_a_new_part(tmp_path: Path) -> None:
     run(tmp_path, undeclared, declared)
 
 
+@pytest.mark.lengthy
 def test_a_rollback(tmp_path: Path) -> None:
     def undeclared(cluster: Deployment) -> None:
         open_bank(cluster)

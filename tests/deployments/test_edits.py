@@ -486,6 +486,7 @@ class Stamping(Office):
         return self.stamps
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["leadership", "lock", "queue"])
 async def test_a_job_that_calls_a_new_command_succeeds_once_the_deployment_is_complete(
     fleet: Fleet, kind: str

@@ -33,6 +33,7 @@ def release(build: int) -> Release:
     return Release(SHOP.format(build=build), str(build))
 
 
+@pytest.mark.lengthy
 @pytest.mark.timeout(120 + 60 * ROUNDS)
 @pytest.mark.parametrize("names", ["a", "abc"])
 def test_each_build_serves_after_a_full_stop_and_keeps_every_answer(tmp_path: Path, names: str) -> None:

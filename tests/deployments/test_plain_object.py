@@ -81,6 +81,7 @@ class Charging(Bank):
         self.accounts[who] = WithFees(95, 5)
 
 
+@pytest.mark.lengthy
 def test_a_new_field_with_its_logic_does_not_change_what_was_acknowledged(tmp_path: Path) -> None:
     def alone(cluster: Deployment) -> None:
         start_alone(cluster, Bank)
@@ -221,6 +222,7 @@ def unwilling() -> WithGuests:
     return WithGuests()
 
 
+@pytest.mark.lengthy
 def test_a_member_keeps_its_state_if_the_one_with_the_older_attribute_offers_none(tmp_path: Path) -> None:
     def waits_in(call: tuple[Any, ...], state: tuple[int, list[str]]) -> None:
         with Deployment(tmp_path / call[0], kill=False, build=False) as cluster:

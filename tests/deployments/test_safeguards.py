@@ -286,6 +286,7 @@ if __name__ == "__main__":
 APP = "import oarlock\nclass App(oarlock.StateMachine):\n  @oarlock.query\n  def release(self): return {}\n"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.processes
 @pytest.mark.parametrize("places", [("code", "code"), ("first", "second")])
 def test_a_shared_member_restarts_with_the_code_of_new_workers(

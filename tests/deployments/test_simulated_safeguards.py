@@ -31,7 +31,7 @@ def simulate(seed: int, *, calm: bool = False) -> tuple[Report, int]:
     return Simulation(plan, workload=workload).run(), workload.repairs
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_a_drifting_canary_is_repaired_under_faults() -> None:
     runs = [simulate(seed_or(0) + number) for number in range(scaled(2, nightly=100))]
     assert [report.failure for report, _ in runs if report.failure] == []

@@ -44,6 +44,7 @@ def held_snapshots(data_dir: Path) -> list[str]:
     return [each.name for each in archived_files(RealFiles(), data_dir) if each.is_held]
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("is_recommended", [False, True], ids=["plain", "shared builds"])
 def test_the_first_to_stop_catches_up_and_keeps_its_way_back(tmp_path: Path, is_recommended: bool) -> None:
     options = {"build": "1", "shared": True} if is_recommended else {}

@@ -49,11 +49,13 @@ def upgrade(seed: int) -> None:
     storm(old, upgrade_to=new, builds=False, seeds=[seed], seconds=2.0)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_declared_upgrade_survives_faults(seed: int) -> None:
     upgrade(seed)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     ("new", "message"),
     [(banks.NewCommand, r"halts at bonus\(.*\) with the old class"), (banks.NewPart, "visits")],
@@ -63,6 +65,7 @@ def test_an_undeclared_change_is_found(new: Any, message: str) -> None:
         storm(new.__base__, upgrade_to=new, builds=False, seeds=range(40), members=3, seconds=1.0, faults=[])
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -98,6 +101,7 @@ class Wordy(banks.Accounts):
         return f"{sum(self.money.values())} euros"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("new", "check", "message"),
     [
@@ -194,6 +198,7 @@ def deploy(new: Any, **options: Any) -> None:
     storm(new.__base__, upgrade_to=new, builds=True, members=3, seconds=1.5, **options)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("new", [Cents, NewColumn])
 def test_with_builds_a_migration_needs_no_branch(new: Any) -> None:
     deploy(new, check=new.is_right, seeds=[1])
@@ -307,7 +312,7 @@ class Rebuilding(Indexed):
         super().add(name)
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_a_cache_that_commands_depend_on_is_found() -> None:
     with pytest.raises(StormFailed, match="names"):
         storm(Indexed, seeds=3, seconds=2.0)

@@ -56,12 +56,14 @@ async def outvoted(tmp_path, monkeypatch):
         yield Outvoted(fleet["b"], checks[int(fleet["b"].status().id, 16)], tmp_path / "b")
 
 
+@pytest.mark.slow
 async def test_a_small_state_has_eight_seconds(outvoted):
     await outvoted.become_suspect()
     assert not await outvoted.is_repaired_after(7)
     assert await outvoted.is_repaired_after(9)
 
 
+@pytest.mark.slow
 async def test_unfinished_checksums_prolong_a_suspicion_but_not_for_ever(outvoted):
     may_finish, compute = threading.Event(), outvoted.check._sum
 
@@ -79,6 +81,7 @@ async def test_unfinished_checksums_prolong_a_suspicion_but_not_for_ever(outvote
         may_finish.set()
 
 
+@pytest.mark.slow
 async def test_a_large_state_keeps_its_timeout_after_a_failed_capture(outvoted, monkeypatch):
     check, compute = outvoted.check, outvoted.check._sum
 
@@ -103,6 +106,7 @@ async def test_a_large_state_keeps_its_timeout_after_a_failed_capture(outvoted, 
     assert await outvoted.is_repaired_after(300)
 
 
+@pytest.mark.slow
 async def test_cheaper_checksums_do_not_shorten_a_suspicion(outvoted):
     outvoted.check._cost = 10
     await outvoted.become_suspect()

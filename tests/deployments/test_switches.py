@@ -108,6 +108,7 @@ def till(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Till]:
             yield till
 
 
+@pytest.mark.lengthy
 def test_a_migration_precedes_its_commands_and_the_old_build_cannot_return(till: Till) -> None:
     till.deploy(till.cents, "ab")
     assert till.prices() == [1, 3]
@@ -121,6 +122,7 @@ def test_a_migration_precedes_its_commands_and_the_old_build_cannot_return(till:
     assert till.prices() == [1, 3]
 
 
+@pytest.mark.lengthy
 def test_a_failed_migration_changes_nothing_and_is_rolled_back_or_corrected(till: Till) -> None:
     till.deploy(till.broken, "a")
     till.deploy(till.broken, "b", "UNIQUE constraint failed")
@@ -133,6 +135,7 @@ def test_a_failed_migration_changes_nothing_and_is_rolled_back_or_corrected(till
     assert till.prices() == [1, 3]
 
 
+@pytest.mark.sampled(1)
 def test_edited_code_under_the_same_name_takes_no_answer_back(till: Till) -> None:
     till.containers.reload(till.edited, "a")
     assert till.prices() == [1]

@@ -96,6 +96,7 @@ class Measuring(Counting):
         return {"names": [{"name": name, "length": len(name)} for name in self.names]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [Counting, Measuring])
 async def test_a_class_starts_from_whichever_snapshot_it_writes(
     make: type, tmp_path: Path, urls: dict[str, str]

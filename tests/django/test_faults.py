@@ -67,6 +67,7 @@ def progress(site: Site) -> None:
     site.until(lambda: len(site.notes()) >= before + 10)
 
 
+@pytest.mark.lengthy
 def test_the_leader_is_frozen_for_a_second_and_dies(members: Members, site: Site) -> None:
     with traffic(site):
         with members.frozen(leader := members.leader()):
@@ -77,6 +78,7 @@ def test_the_leader_is_frozen_for_a_second_and_dies(members: Members, site: Site
         members.start(leader)
 
 
+@pytest.mark.lengthy
 def test_a_rolling_restart(members: Members, site: Site) -> None:
     with traffic(site):
         for name in "abc":

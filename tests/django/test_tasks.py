@@ -18,6 +18,7 @@ on_both = pytest.mark.parametrize("framework", [DJANGO, BACKPORT])
 QUEUE, RESULTS = "django/default/queue/default", "django/default/results"
 
 
+@pytest.mark.sampled(1)
 @on_both
 def test_a_task_goes_through_its_states_and_signals(site: Site, oarlock_member: Any) -> None:
     assert site("type(note).__module__") == f"{site.framework}.base"

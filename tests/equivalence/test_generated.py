@@ -317,7 +317,7 @@ async def failures(seeds: range) -> list[str]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 @pytest.mark.parametrize("first", range(0, len(IDIOMS), 18))
 async def test_a_replicated_object_behaves_like_the_plain_one(first: int) -> None:
     assert not await failures(range(first, first + 18))

@@ -82,6 +82,7 @@ def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fork_programs: None) 
             shell.stop("".join(shell.servers))
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 def test_members_that_began_empty_get_the_file_with_the_current_class(shell: Shell, tmp_path: Path) -> None:
     before, _, app, later_notes = blocks(TUTORIAL, "python")

@@ -19,6 +19,7 @@ def run(file: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 def test_the_bank_keeps_its_money(tmp_path: Path) -> None:
     file = tmp_path / BANK.name

@@ -51,6 +51,7 @@ def test_the_guide_quotes_the_example() -> None:
             assert re.sub(r"\n +", "\n", paragraph.strip()) in re.sub(r"\n +", "\n", source)
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 def test_the_tests_of_the_example_pass(tmp_path: Path) -> None:
     shutil.copytree(EXAMPLE, tmp_path, dirs_exist_ok=True, ignore=shutil.ignore_patterns("__pycache__"))
@@ -244,6 +245,7 @@ async def check_feed(customers: Customers, http: httpx2.AsyncClient) -> None:
             assert int(await position_of(feed.aiter_lines(), "expired")) > int(position)
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 @pytest.mark.timeout(300 * (ROUNDS + 1))
 async def test_no_order_is_lost_or_doubled_whatever_is_killed(servers: list[Server]) -> None:

@@ -117,6 +117,7 @@ def test_the_election_notices_a_suspended_member(hosts: Hosts) -> None:
     hosts.until("ab", r"c is (back|unreachable)", "back")
 
 
+@pytest.mark.lengthy
 def test_the_store_grows_to_five_members_and_shrinks_to_three(hosts: Hosts) -> None:
     def start(name: str) -> None:
         hosts.start("growing_store.py", name, hosts.urls[name], *([] if name == "a" else [hosts.urls["a"]]))

@@ -143,6 +143,7 @@ def test_the_counter_in_the_readme_says_that_the_others_are_missing_and_goes_on(
     assert terminals.processes["a"].wait(PATIENCE) == 0
 
 
+@pytest.mark.lengthy
 @pytest.mark.setups
 @pytest.mark.not_with("shared")  # A shared leader would outlive the process that the reader kills.
 def test_the_votes_survive_the_leader_and_reach_a_fourth_member(
@@ -221,6 +222,7 @@ def test_a_mistake_at_the_start_of_the_tutorial_gets_one_line(
     assert (ended.returncode, way_out in line) == (1, True), line
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("page", "arguments"),
     [(ROOT / "README.md", "a"), (TUTORIAL, "a"), (TUTORIAL, "d http://127.0.0.1:7004")],

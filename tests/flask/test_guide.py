@@ -82,6 +82,7 @@ def test_a_file_that_the_migrations_have_not_built_moves_in(is_stamped: bool) ->
     assert moved.titles() == ["old"]
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 def test_the_application_moves_into_three_members_and_is_migrated(
     shell: Shell, capfd: pytest.CaptureFixture[str]

@@ -72,6 +72,7 @@ def cluster() -> Iterator[str]:
         yield f"a=http://{HOST}:{ports.take()}"
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(("has_builds", "end"), [(True, "stop"), (False, "crash")])
 def test_the_data_of_the_recipe_opens_and_its_upgrade_is_recognized(
     has_builds: bool, end: str, cluster: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory

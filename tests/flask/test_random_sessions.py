@@ -98,6 +98,7 @@ class FlaskTeller(Teller):
             assert self.rates.pool.checkedout() == 0
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_call_does_what_it_does_with_a_new_session_or_is_refused(seed: int, tmp_path: Path) -> None:
     tellers = []

@@ -88,6 +88,7 @@ async def has_no_quarantine(member: MemberProcess) -> None:
 # ── volumes that are missing at a start ──────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("higher_term", ["second", "original"])
 async def test_a_cluster_survives_a_start_without_any_volume(cluster: Cluster, higher_term: str) -> None:
     first = cluster.members[0]

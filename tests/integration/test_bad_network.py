@@ -23,6 +23,7 @@ def findings_of(scenario: str) -> dict:
     return json.loads(done.stdout)
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.parametrize("scenario", ["server", "ready"])
 def test_the_largest_command_crosses_slow_links_without_an_election(scenario: str) -> None:
@@ -34,6 +35,7 @@ def test_the_largest_command_crosses_slow_links_without_an_election(scenario: st
         assert found["failover_seconds"] < 0.5
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 def test_a_name_whose_lookups_hang_does_not_take_the_quorum_from_the_other_members() -> None:
     findings = findings_of("dead-name")["findings"]

@@ -117,6 +117,7 @@ async def test_a_founder_that_starts_empty_at_a_new_address_returns(make: Make) 
     await cluster.serves(keys)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.peers
 @pytest.mark.parametrize("how", ["with a new token", "by 0.1"])
 async def test_wiped_members_return_to_a_restored_cluster(
@@ -151,6 +152,7 @@ async def test_wiped_members_return_to_a_restored_cluster(
         await cluster.serves(keys)
 
 
+@pytest.mark.sampled(1)
 @both_kinds
 async def test_a_wiped_member_returns_if_its_flags_list_the_grown_cluster(make: Make, kind) -> None:
     cluster, keys = await started(make(kind, 1))
@@ -172,6 +174,7 @@ async def test_a_wiped_member_returns_if_its_flags_list_the_grown_cluster(make: 
     await cluster.serves(keys)
 
 
+@pytest.mark.sampled(1)
 @both_kinds
 async def test_a_founder_with_join_never_serves_alone_as_the_guide_says(make: Make, kind) -> None:
     cluster, keys = await started(make(kind, 1))
@@ -204,6 +207,7 @@ async def test_a_new_member_joins_although_it_was_first_started_without_existing
 # ── a forced recovery beside a majority ──────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.sampled(1)
 @both_kinds
 async def test_a_majority_serves_beside_a_mistaken_recovery_and_takes_its_member_back(
     make: Make, kind
@@ -313,6 +317,7 @@ async def copy_of(cluster: Cluster, keys: set[str], target: Cluster) -> MemberPr
     return copy
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("size", "recovered"), [(3, True), (1, True), (1, False)])
 async def test_a_rehearsal_that_keeps_the_address_of_production_does_not_stop_it(
     make: Make, size: int, recovered: bool
@@ -354,6 +359,7 @@ async def test_a_rehearsal_as_in_the_guide_never_contacts_production(make: Make,
     await cluster.serves(keys)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("stranger", ["copy", "other cluster"])
 async def test_a_stranger_with_the_id_of_a_member_does_not_cut_its_connection(
     make: Make, stranger: str
@@ -378,6 +384,7 @@ async def test_a_stranger_with_the_id_of_a_member_does_not_cut_its_connection(
         await cluster.serves(keys | later)
 
 
+@pytest.mark.sampled(1)
 @both_kinds
 async def test_a_clone_as_in_the_guide_never_contacts_production(make: Make, kind) -> None:
     cluster, keys = await started(make(kind, 2))
@@ -389,6 +396,7 @@ async def test_a_clone_as_in_the_guide_never_contacts_production(make: Make, kin
     assert not any("rejected" in each.log_file.read_text() for each in (*cluster.members, *staging.members))
 
 
+@pytest.mark.lengthy
 @both_kinds
 async def test_a_clone_that_lists_a_wiped_member_of_production_does_not_get_it(make: Make, kind) -> None:
     cluster, keys = await started(make(kind))
@@ -479,6 +487,7 @@ async def test_a_cluster_of_replicas_records_its_moves(make: Make) -> None:
     await cluster.serves(keys)
 
 
+@pytest.mark.lengthy
 async def test_doctor_advises_a_member_whose_removal_is_forgotten(make: Make) -> None:
     cluster, keys = await started(make())
     first, _, absent = cluster.members

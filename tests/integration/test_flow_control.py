@@ -40,6 +40,7 @@ async def puts(member: MemberProcess, seconds: float) -> Report:
     return report
 
 
+@pytest.mark.lengthy
 async def test_a_stopped_follower_does_not_fill_the_leaders_memory_and_catches_up(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path, flags=UNSYNCED) as cluster:
         await write_keys((await leader_of(cluster.members)).endpoint, range(WARM_UP_KEYS))
@@ -57,6 +58,7 @@ async def test_a_stopped_follower_does_not_fill_the_leaders_memory_and_catches_u
         await agreed_hash(cluster.endpoints)
 
 
+@pytest.mark.lengthy
 async def test_without_a_majority_writes_are_refused_before_memory_is_full(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path, flags=UNSYNCED) as cluster:
         leader = await leader_of(cluster.members)

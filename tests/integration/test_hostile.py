@@ -137,6 +137,7 @@ async def half_open_connections(port: int, chance: random.Random) -> None:
         writer.transport.abort()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "attack",
     [random_bytes, endless_first_line, lengths_that_promise_gigabytes, half_open_connections],
@@ -168,6 +169,7 @@ HTTP2_ATTACKS = [
 ]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", HTTP2_ATTACKS)
 async def test_a_member_keeps_serving_during_http2_attacks(
     victim: MemberProcess, name: str, monkeypatch: pytest.MonkeyPatch

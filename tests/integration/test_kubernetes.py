@@ -11,6 +11,7 @@ from tests.integration.kubernetes_api import API_SERVER
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.skipif(
     shutil.which(API_SERVER) is None, reason="kube-apiserver is not in the PATH: CI installs it"

@@ -107,6 +107,7 @@ def installed(member: MemberProcess) -> int:
     return member.log_file.read_text().count("installed a snapshot of")
 
 
+@pytest.mark.lengthy
 @pytest.mark.timeout(600)
 async def test_members_catch_up_by_snapshots(tmp_path: Path) -> None:
     """These are one test, because several workers would each have to write the keys."""

@@ -172,6 +172,7 @@ async def disturb_leader(cluster: ProcessCluster, *, freeze: bool) -> None:
     print(f"{member.name} back after {time.monotonic() - began:.1f} s")
 
 
+@pytest.mark.lengthy
 @pytest.mark.timeout(600)
 async def test_leases_are_kept_and_expire_in_time_while_leaders_change(tmp_path: Path) -> None:
     flags = (*UNSYNCED, "--election-timeout", "500", "--heartbeat-interval", "50")

@@ -120,6 +120,7 @@ async def test_members_can_be_started_one_after_the_other(tmp_path: Path) -> Non
         cluster.close()
 
 
+@pytest.mark.lengthy
 async def test_requests_may_have_the_size_of_the_flag(tmp_path: Path) -> None:
     """A command that is sent through a follower fills a whole message between members."""
     # On a busy machine, copying such a message can take longer than the default election timeout.

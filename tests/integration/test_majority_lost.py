@@ -50,6 +50,7 @@ async def votes(member: MemberProcess, survivor: MemberProcess) -> None:
     await member.wait_ready()
 
 
+@pytest.mark.lengthy
 async def test_a_member_continues_alone_with_all_its_data_and_gets_new_members(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path, flags=(*UNSYNCED, "--snapshot-count", "20")) as cluster:
         first, second, last = cluster.members

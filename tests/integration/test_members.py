@@ -83,6 +83,7 @@ def start_and_wait(member: MemberProcess, ctl: Etcdctl) -> None:
     asyncio.run(eventually(ready))
 
 
+@pytest.mark.sampled(1)
 def test_a_member_is_added_becomes_leader_and_is_removed(three: ProcessCluster, ctl: Etcdctl) -> None:
     ctl("put", "before", "1")
     new = three.new_member(asks=three.members[1])
@@ -178,6 +179,7 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
         cluster.close()
 
 
+@pytest.mark.sampled(1)
 def test_refusals_have_the_same_exit_codes_and_texts_as_in_etcd(
     alone: ProcessCluster, real_etcd: ProcessCluster, etcdctl: str
 ) -> None:

@@ -77,6 +77,7 @@ def _flip(path: Path, position: int) -> None:
     path.write_bytes(content)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("harm", [lose, damage_log, damage_snapshot, lose_log, damage_identity])
 async def test_a_member_whose_data_are_lost_or_damaged_returns(
     cluster: ProcessCluster, tmp_path: Path, harm: Callable[[Path], None]
@@ -187,6 +188,7 @@ async def recover_by_mistake(cluster: ProcessCluster, root: Path) -> None:
     await stray.wait_ready()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("accident", [bootstrap_again, recover_by_mistake])
 async def test_a_member_keeps_its_new_id_although_a_peer_has_another_history(
     tmp_path: Path, accident: Callable[[ProcessCluster, Path], Awaitable[None]]

@@ -11,6 +11,7 @@ from tests.test_docs import ROOT
 NAMESPACE = ["unshare", "-r", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(shutil.which("rclone") is None, reason="rclone is not in the PATH: CI installs it")

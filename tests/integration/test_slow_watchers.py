@@ -26,6 +26,7 @@ async def read(watch: Watch) -> list[int]:
     return [(await anext(watch)).kv.mod_revision for _ in range(EVENTS)]
 
 
+@pytest.mark.lengthy
 async def test_slow_watchers_cost_bounded_memory_and_miss_nothing(tmp_path: Path) -> None:
     async with (
         ProcessCluster(tmp_path, size=1, flags=UNSYNCED) as cluster,

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.processes
 FAULTS = ("copy", "directory", "log", "disk", "kill")
 
 
+@pytest.mark.lengthy
 def test_a_cluster_heals_without_help() -> None:
     command = [sys.executable, "-m", "tests.integration.soak", "--members", "3", "--interval", "1"]
     command += ["--seed", str(seed_or(1)), "--pause", scaled("0.08", nightly="0.02")]

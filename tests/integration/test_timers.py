@@ -116,5 +116,6 @@ async def expire_through_faults(
     return delays
 
 
+@pytest.mark.lengthy
 async def test_each_deadline_expires_and_none_early(tmp_path: Path) -> None:
     await expire_through_faults(timer_member.Rows, tmp_path, per_fault=60, seconds=0.6, kills=1)

@@ -186,6 +186,7 @@ async def test_certificates_are_renewed_under_load_and_invalid_ones_are_ignored(
         shutil.move(f"{good}.good", good)
 
 
+@pytest.mark.lengthy
 async def test_elections_and_snapshots_work_with_tls(tmp_path: Path, certificates: DemoCertificates) -> None:
     flags = (*UNSYNCED, "--snapshot-count", "50")
     async with ProcessCluster(tmp_path, tls=certificates, flags=flags) as cluster:
@@ -249,6 +250,7 @@ def first_message() -> bytes:
     return sent.read()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("port_of", [lambda member: member.client_port, peer_port], ids=["client", "peer"])
 async def test_many_incomplete_handshakes_do_not_block_others(
     secure: ProcessCluster, port_of: Callable[[MemberProcess], int]

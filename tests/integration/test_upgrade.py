@@ -74,6 +74,7 @@ async def test_a_cluster_is_upgraded_under_load_and_goes_back(
             assert (status["id"], status["conflicts"], status["quarantined"]) == (earlier["id"], [], [])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.peers
 @pytest.mark.parametrize("release", FORMER_RELEASES)
 async def test_stopped_members_of_a_former_release_start_with_their_data(

@@ -25,6 +25,7 @@ def executed(run: Run, words: str) -> tuple[str, str]:
     return decision["rule"][0], "\n".join(lines)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "words", "heading"),

@@ -42,6 +42,7 @@ def transcript(scene: Scene, run: Run) -> Iterator[str]:
         yield f"n{member} {fields['role']}, term {fields['term']}, committed {fields['commit']}: {log}"
 
 
+@pytest.mark.sampled(7)
 @pytest.mark.processes
 @each_lesson
 def test_the_lesson_goes_as_written(lesson: Lesson, rewrite: bool) -> None:

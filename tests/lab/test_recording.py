@@ -36,7 +36,7 @@ def recorded() -> Run:
     return record(SEED)[0]
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", [SEED, 239])
 def test_a_recording_ends_as_the_simulation_and_does_not_change_it(seed: int) -> None:
     run, digest, committed = record(seed)
@@ -55,6 +55,7 @@ def test_a_recording_ends_as_the_simulation_and_does_not_change_it(seed: int) ->
         assert all(log[index] == state.logs[running[0]][index] for index in shared if index <= committed)
 
 
+@pytest.mark.slow
 def test_messages_arrive_after_they_were_sent_or_are_lost(recorded: Run) -> None:
     sends = {event[2]: event for event in recorded["events"] if event[1] == "send"}
     lost = [event[2] for event in recorded["events"] if event[1] == "lost"]

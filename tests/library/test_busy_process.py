@@ -33,6 +33,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 @pytest.mark.parametrize("way", ["blocking", "to_thread", "lock"])
 def test_a_job_that_holds_the_gil_finishes(tmp_path, way):

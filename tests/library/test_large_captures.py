@@ -261,6 +261,7 @@ def slow(start: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowSteps]:
     steps.is_holding = False
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("times_out", [False, True])
 async def test_members_take_turns_although_the_leader_hands_over(
     times_out: bool, start: Any, slow: SlowSteps, monkeypatch: pytest.MonkeyPatch
@@ -459,6 +460,7 @@ def child_ends(directory: Path) -> None:
     (directory / "child").unlink()
 
 
+@pytest.mark.lengthy
 def test_a_child_ends_with_its_parent_at_any_stage_and_nothing_is_lost(
     tmp_path: Path, ports: PortReservation
 ) -> None:
@@ -477,6 +479,7 @@ def test_a_child_ends_with_its_parent_at_any_stage_and_nothing_is_lost(
     assert sizes_in(newest_snapshot(tmp_path)) == (LARGE, len(STAGES) + 1)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(("worker", "stages"), [("gthread", STAGES), ("gevent", ["verifying"])])
 def test_children_fail_and_are_orphaned_under_gunicorn(
     worker: str, stages: list[str], tmp_path: Path, ports: PortReservation

@@ -39,6 +39,7 @@ def forks_of_program(words: str, directory: Path) -> int:
     return len((directory / "forks").read_text().split())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.processes
 @pytest.mark.parametrize("words", ["numpy", "grpc", "commands", "shared on-import"])
 def test_a_member_writes_snapshots_without_a_fork_beside_native_threads(words: str, tmp_path: Path) -> None:
@@ -47,6 +48,7 @@ def test_a_member_writes_snapshots_without_a_fork_beside_native_threads(words: s
     assert forks_of_program(words, tmp_path) == 0
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.processes
 @pytest.mark.parametrize("words", ["only-uvloop", "insist commands", "shared commands grpc"])
 def test_a_member_forks_where_that_is_safe_or_demanded(words: str, tmp_path: Path) -> None:

@@ -422,6 +422,7 @@ def names(member: oarlock.Replica[Counter]) -> set[str]:
     return {info.name for info in member.members}
 
 
+@pytest.mark.slow
 @executes
 async def test_a_cluster_grows_from_one_member_to_three(team: Members) -> None:
     team.peers = {"a": team.peers["a"]}
@@ -574,6 +575,7 @@ async def test_a_member_that_was_not_added_is_refused_with_instructions(team: Me
 # ---- Leadership
 
 
+@pytest.mark.slow
 @executes
 async def test_only_the_leader_can_transfer_leadership(team: Members) -> None:
     await team.start("abc")
@@ -610,6 +612,7 @@ async def test_a_leader_that_is_closed_hands_over_without_an_election_timeout(te
     await comes_below(1.5, lambda: comes_true(pause))
 
 
+@pytest.mark.slow
 @local_state
 async def test_a_closing_leader_does_not_hand_over_to_a_closed_member(team: Members) -> None:
     """The leader heard from the closed member only a moment ago."""

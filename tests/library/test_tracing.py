@@ -112,6 +112,7 @@ def test_a_blocking_call_is_in_the_trace_of_its_thread(spans: InMemorySpanExport
     assert (call.name, call.parent) == ("submit place", request.context)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [TracedObjects, TracedTables])
 async def test_a_method_does_not_join_the_trace_of_the_start(kind: Any, spans: InMemorySpanExporter) -> None:
     with span("start") as start:

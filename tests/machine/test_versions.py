@@ -171,6 +171,7 @@ def holder(item: Any, version: int = 1) -> Any:
     return type("Holder", (StateMachine,), methods, version=version)()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), list(zip(shapes(name=""), shapes(name="", email=""), strict=True)))
 @pytest.mark.parametrize(
     ("version", "email", "passes"), [(1, "", True), (1, "a@b", False), (2, "", True), (2, "a@b", False)]

@@ -46,6 +46,7 @@ def model_of(scenario: str) -> Deployments:
     return Deployments(builds, budget, is_new=scenario == "new")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_five_members_with_three_builds_keep_one_state_and_go_on(scenario):
     result = explore(model_of(scenario))
@@ -54,6 +55,7 @@ def test_five_members_with_three_builds_keep_one_state_and_go_on(scenario):
     assert {"begins", SCENARIOS[scenario][2]} <= {step.split()[1] for step in result.taken}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("scenario", MIGRATIONS)
 def test_a_build_only_comes_into_force_with_a_state_that_it_can_use(scenario):
     result = explore(model_of(scenario))

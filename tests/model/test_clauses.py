@@ -19,6 +19,7 @@ def test_there_is_a_counterexample_without_the_clause(clause: Clause) -> None:
     assert result.violation == violated
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clause", REACHING, ids=lambda clause: clause.name)
 def test_a_scenario_misses_a_step_without_the_clause(clause: Clause) -> None:
     scenario, step = REACHING[clause]

@@ -7,6 +7,7 @@ from tests.model.explorer import explore
 from tests.raft.mutation import broken, shared
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_no_order_of_steps_violates_a_property(name: str) -> None:
@@ -18,6 +19,7 @@ def test_no_order_of_steps_violates_a_property(name: str) -> None:
     assert model.core_steps < result.states
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "name"),
     [

@@ -12,6 +12,7 @@ from tests.model.scenarios import SCENARIOS
 from tests.raft.mutation import broken
 
 
+@pytest.mark.sampled(20)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_no_order_of_steps_violates_a_property(name: str) -> None:

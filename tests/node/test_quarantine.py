@@ -57,6 +57,7 @@ async def test_a_quarantine_is_a_data_directory_that_can_be_recovered(tmp_path):
     assert not quarantine.quarantines(RealFiles(), tmp_path), "the member must not delete what is in use"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("volumes", [False, True])
 async def test_an_interrupted_move_is_finished_and_loses_nothing(tmp_path, volumes):
     await make(tmp_path / "old")

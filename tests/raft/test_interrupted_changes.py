@@ -152,6 +152,7 @@ CASES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "phase"), CASES, ids=[f"{name}-{phase}" for name, phase in CASES])
 def test_the_next_leader_finishes_the_change_or_never_heard_of_it(
     name: str, phase: str, rewrite: bool

@@ -90,6 +90,7 @@ class NarrowCluster(Cluster):
         super().send(message)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_follower_catches_up_over_a_narrow_link_that_reorders_messages(seed):
     conditions = Conditions(delay=(0.0001, 0.1), command_bytes=200, config={"log_entries_kept": 10_000})

@@ -91,6 +91,7 @@ def test_random_schedules_violate_no_property(first: int) -> None:
     assert sum(outcome.executed for outcome in outcomes) > CHUNK // 2
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 4, 7])
 def test_clusters_of_other_sizes_violate_no_property(size: int) -> None:

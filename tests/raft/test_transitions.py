@@ -317,6 +317,7 @@ def test_the_table_has_all_cases_and_no_others(rewrite: bool) -> None:
     assert list(table()) == [name(*case) for case in CASES]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", STATES, ids=lambda state: state.__name__)
 @pytest.mark.parametrize("message", MESSAGES)
 def test_a_message_of_a_lower_term_changes_nothing(state: Callable[[], Raft], message: str) -> None:
@@ -330,6 +331,7 @@ def test_a_message_of_a_lower_term_changes_nothing(state: Callable[[], Raft], me
         assert repr(invariants.CoreState(raft)) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", STATES, ids=lambda state: state.__name__)
 @pytest.mark.parametrize("message", MESSAGES)
 def test_a_higher_term_is_adopted_except_for_pre_votes_and_refused_candidates(

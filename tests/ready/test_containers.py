@@ -12,6 +12,7 @@ from tests.integration.test_bad_network import NAMESPACES
 from tests.test_docs import ROOT
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.timeout(600)

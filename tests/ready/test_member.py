@@ -182,6 +182,7 @@ def test_a_backup_of_many_pieces_is_fetched_and_restored(host: Host) -> None:
         assert {key: cluster.dict("blobs", bytes).get(key) for key in values} == values
 
 
+@pytest.mark.lengthy
 def test_the_data_of_a_class_survives_a_start_without_it(host: Host) -> None:
     host.init()
     edit(MEMBER, "data_dir =", 'machine = "tests.library.remote.office:Office"\ndata_dir =')

@@ -197,6 +197,7 @@ def names_its_peers(site: Site, path: str, peers: str) -> None:
     insist(claims)
 
 
+@pytest.mark.lengthy
 def test_a_wiped_member_returns_after_the_hosts_in_its_file_were_replaced(single: Site) -> None:
     for name in "def":
         single.add(name)
@@ -212,6 +213,7 @@ def test_a_wiped_member_returns_after_the_hosts_in_its_file_were_replaced(single
     assert single.count() == 2
 
 
+@pytest.mark.lengthy
 def test_a_wiped_member_returns_after_a_recovery_on_other_hosts(site: Site) -> None:
     site.init("ab")
     site.start("ab")

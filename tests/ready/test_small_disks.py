@@ -15,6 +15,7 @@ from tests.transport.test_ack_timeout import NAMESPACES
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.parametrize(
     ("sizes", "said"),

@@ -442,6 +442,7 @@ async def timeouts_and_cancellations(cluster: Cluster) -> Provoke:
     return provoke
 
 
+@pytest.mark.sampled(9)
 @pytest.mark.slow
 @pytest.mark.parametrize("prepare", TABLE.cases)
 async def test_a_refusal_leaves_nothing_behind(

@@ -66,6 +66,7 @@ async def served(tmp_path: Path) -> AsyncIterator[tuple[Any, int]]:
             await member.wait()
 
 
+@pytest.mark.lengthy
 async def test_cycles_of_the_application_are_collected(served: tuple[Any, int]) -> None:
     client, process = served
     memory = Memory(process)

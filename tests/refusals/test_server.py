@@ -341,6 +341,7 @@ async def other_services(cluster: Cluster) -> Provoke:
     )
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("prepare", TABLE.cases)
 async def test_a_refusal_leaves_nothing_behind(

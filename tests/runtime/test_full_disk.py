@@ -38,6 +38,7 @@ def fill_machine(node: Node) -> list[str]:
     return full
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fill", [fill_log, fill_machine])
 @pytest.mark.parametrize("leads", [True, False])
 async def test_a_member_takes_no_part_until_there_is_space_while_the_others_continue(

@@ -65,6 +65,7 @@ async def only_the_leader_has_a_snapshot(cluster: Cluster) -> tuple[Node, Node]:
     return follower, leader
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("operation", "code"), [("read", errno.EIO), ("open", errno.EIO), ("open", errno.EACCES)]
 )

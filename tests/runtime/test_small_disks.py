@@ -89,7 +89,7 @@ def files_of_log(files: Any) -> Iterator[Any]:
             yield files._disk.inode(path).current
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 async def test_five_members_can_write_ten_times_what_their_small_disks_hold() -> None:
     await write_ten_times_its_size(scaled(12_000_000, nightly=20_000_000))
 

@@ -294,6 +294,7 @@ class Storm:
         assert not misled, "applied, though their callers were told that they were not"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(scaled(8, nightly=20)))
 async def test_in_a_storm_every_command_is_applied_at_most_once_and_every_answer_is_right(seed: int) -> None:

@@ -73,6 +73,7 @@ def test_every_supported_flag_is_in_the_table_of_options() -> None:
     assert meant <= {option.flag for option in (*flag_table.SUPPORTED, flag_table.CONFIG_FILE)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flag", WITHOUT_EFFECT.split())
 def test_a_flag_without_effect_gives_one_warning_with_the_reason(flag: str) -> None:
     (warning,) = load(f"--{flag}=true").warnings

@@ -37,6 +37,7 @@ main()
 """
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("event", "part", "number", "code"),
     [

@@ -61,6 +61,7 @@ async def test_the_monitoring_port_refuses_other_names_and_origins() -> None:
             assert await status_for(port, "Host: localhost", "Origin: http://evil.example") == 403
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.skipif(
     not shutil.which("chromium"), reason="Chromium is not installed: apt-get install chromium"

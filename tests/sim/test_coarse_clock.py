@@ -37,6 +37,7 @@ def coarse_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimContext, "core_config", lambda *args: replace(core_config(*args), clock_step=STEP))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.usefixtures("coarse_clocks")
 @pytest.mark.parametrize("workload", DRAWN_WORKLOADS if NIGHTLY else ("kv", "recipes", "statements"))

@@ -76,6 +76,7 @@ def first_difference(one: Path, other: Path) -> str:
     )
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 def test_a_seed_gives_the_same_bytes_in_processes_with_different_hash_seeds(tmp_path: Path) -> None:
     seeds = list(SEEDS)

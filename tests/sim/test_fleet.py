@@ -52,6 +52,7 @@ def test_the_cluster_heals_and_loses_nothing(number):
     assert report.passed, report.failure
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", [9410066, 9410090], ids=["at its successor's address", "elsewhere"])
 def test_a_former_volume_that_is_let_back_in_gets_its_whole_entry(seed):
     plan = draw(seed)
@@ -61,6 +62,7 @@ def test_a_former_volume_that_is_let_back_in_gets_its_whole_entry(seed):
     assert report.passed, report.failure
 
 
+@pytest.mark.lengthy
 def test_a_former_volume_that_returns_right_after_its_replacement_rejoins():
     plan = draw(14100090)
     assert "former_volume" in [fault.kind for fault in plan.faults]
@@ -69,6 +71,7 @@ def test_a_former_volume_that_returns_right_after_its_replacement_rejoins():
     assert report.passed, report.failure
 
 
+@pytest.mark.lengthy
 def test_a_removed_member_is_not_told_that_its_predecessor_has_replaced_it():
     with quiet():
         report = Simulation(draw(16200054)).run()
@@ -139,6 +142,7 @@ def test_the_seeds_draw_every_operation():
     assert {fault.kind for seed in range(200) for fault in draw(seed).faults} >= {*get_args(Operation)}
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", get_args(Operation))
 def test_no_operation_needs_an_operator(kind):
     report = simulate(operation(kind))
@@ -147,6 +151,7 @@ def test_no_operation_needs_an_operator(kind):
     assert report.fleet.items() >= counts.get(kind, {}).items()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("kind", "owner", "name", "value"),
     [
@@ -169,6 +174,7 @@ def test_seven_voters_become_three():
     assert report.passed, report.failure
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("trouble", ["pause", "isolate", "no workers"])
 def test_a_stopping_voter_waits_for_the_only_learner(trouble):
     def script(orchestrator, fleet):
@@ -222,6 +228,7 @@ def test_a_silent_voter_keeps_its_vote_for_long():
     play(script, members=4)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("is_silent", "max_voters"), [(True, 3), (False, 5)], ids=["silent", "free seat"])
 @pytest.mark.parametrize("step", ["appended", "stored", "committed", "completed"])
 def test_two_sound_voters_keep_their_quorum_if_the_successor_of_the_third_fails(step, is_silent, max_voters):

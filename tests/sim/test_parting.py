@@ -41,6 +41,7 @@ def test_a_full_stop_does_not_wait_for_one_member_whose_host_has_vanished(max_vo
     play(script, max_voters=max_voters)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("count", [2, 3])
 def test_all_voters_wait_for_silent_learners_that_can_form_a_majority(count):
     def script(orchestrator, fleet):

@@ -45,6 +45,7 @@ class Sets(Counter):
 QUIET = ("-q", "-p", "no:cacheprovider")
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 def test_a_users_tests_pass_and_fail_with_an_explanation(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
@@ -111,6 +112,7 @@ sys.exit(pytest.main(sys.argv[1:]))
 """
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "loaded", ["editable", "wheel", "oarlock.sim.pytest_plugin", "oarlock.sync.pytest_plugin"]
 )

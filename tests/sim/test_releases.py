@@ -65,6 +65,7 @@ def plans(workload: str) -> Iterator[Plan]:
             yield without_accident(plan)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("workload", ["kv", "sessions"])
 def test_members_of_both_releases_form_one_cluster(mixed: None, workload: str) -> None:
     for plan in islice(plans(workload), SEEDS):

@@ -25,6 +25,7 @@ def short_plans(workload: str, first_seed: int) -> Iterator[Plan]:
     return islice((plan for plan in plans if plan.parameters.safety_seconds <= SAFETY_SECONDS), SEEDS)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_the_seeds_pass(workload: str) -> None:
@@ -40,6 +41,7 @@ def test_the_seeds_pass(workload: str) -> None:
     assert len(undecided) <= SEEDS // 10, f"undecided: seeds {undecided}; oarlock sim replay {undecided[0]}"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.promise
 @pytest.mark.parametrize("workload", DRAWN_WORKLOADS)
 def test_one_short_seed_passes(workload: str) -> None:
@@ -77,7 +79,7 @@ def test_a_restarted_member_clears_its_alarm_although_no_client_calls_it() -> No
     assert outcome.passed, outcome.failure
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_a_heartbeat_that_arrives_with_timeout_now_counts_as_contact_with_the_leader() -> None:
     with quiet():
         outcome = run_plan(draw(54_100_457))

@@ -109,7 +109,7 @@ def test_a_failed_task_is_noticed_even_if_its_owner_keeps_it() -> None:
     assert report.failure.endswith("a task failed, but no code noticed: KeyError: 'no such thing'")
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_a_member_that_installs_a_snapshot_just_before_the_deadline_may_catch_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -188,6 +188,7 @@ def reflect(bind: sa.Engine) -> Any:
     return [[each.name.encode(), len(each.c), len(each.constraints)] for each in metadata.sorted_tables]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "work",
     [

@@ -48,6 +48,7 @@ def redeployed(old: Any, new: Any) -> Leader:
     return Leader(new()).load(leader.snapshot())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edited", "fact"),
     [

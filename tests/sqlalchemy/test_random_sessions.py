@@ -101,6 +101,7 @@ class PlainBank:
 SEEDS = range(seed_or(0), seed_or(0) + (40 if NIGHTLY else 4))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_call_does_what_it_does_with_a_new_session_or_is_refused(seed: int, tmp_path: Path) -> None:
     compare_with_plain_file(Teller, seed, tmp_path)

@@ -35,6 +35,7 @@ COMMIT, FLUSH, ROLLBACK, RAISE = ["commit"], ["flush"], ["rollback"], ["raise"]
 UNCHANGED, PAID = {"ann": 100, "bob": 100}, {"ann": 70, "bob": 130}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", [[], [RAISE], [FLUSH, RAISE], [["begin_nested"], CREDIT, FLUSH, RAISE]])
 @pytest.mark.parametrize("change", [DEBIT, ["open", "eve", 1], ["delete", "ann"]])
 def test_the_next_command_stores_nothing_of_an_earlier_one(change: Any, ending: Any, caplog: Any) -> None:

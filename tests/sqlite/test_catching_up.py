@@ -61,6 +61,7 @@ async def orders_after_deployment(cluster: Members, **options: Any) -> list[int]
     return await first.query(DearShop.orders)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("builds", [(None, None), ("1", "2")], ids=["plain", "builds"])
 @pytest.mark.parametrize("has_other_sqlite", [False, True])
 async def test_only_another_sqlite_makes_it_copy_the_database(

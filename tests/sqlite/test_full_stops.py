@@ -50,6 +50,7 @@ FIVE = product(
 )
 
 
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize(("delays", "pauses"), [*THREE, *FIVE], ids=str)
 async def test_no_statement_runs_again_on_another_sqlite(
     cluster: Members, monkeypatch: pytest.MonkeyPatch, caplog: Any, delays: tuple, pauses: tuple

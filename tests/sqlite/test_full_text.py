@@ -81,6 +81,7 @@ def test_a_query_can_catch_the_error_and_keeps_its_cursors_and_its_rules(leader)
         leader.machine.select("attach ':memory:' as other")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sql", SEARCHES + WRITES)
 @pytest.mark.parametrize("how", ["raises", "catches", "nests"])
 def test_a_command_that_meets_a_stale_index_fails_alone_in_its_batch(leader, sql, how):

@@ -42,6 +42,7 @@ def run_until_exported(directory: Path, number: int) -> None:
     insist(has_stopped)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.processes
 @pytest.mark.parametrize("builds", [(None, None), ("old", "new")], ids=["shared", "build+shared"])
 @not_on_windows("shared=True is refused there")

@@ -119,6 +119,7 @@ def test_an_interrupt_between_statements_does_not_hit_the_rollback(statements: l
     assert_is_unharmed(leader)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("gap", [20, 250])
 def test_two_interrupts_at_any_point_of_a_change_of_the_schema_harm_nothing(gap: int) -> None:
@@ -186,6 +187,7 @@ def test_an_exception_at_any_point_of_a_statement_leaves_none_running() -> None:
     assert position > 100
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("how", ["sql", "python", "sqlalchemy"])

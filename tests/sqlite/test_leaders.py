@@ -140,6 +140,7 @@ async def test_only_renewals_pass_a_slow_command_which_nobody_sees(cluster: Memb
     assert runtime.term == term
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("fails", "has_room"), [(False, False), (False, True), (True, True)])
 @pytest.mark.parametrize("options", [{}, {"build": "one"}], ids=["plain", "build"])
 async def test_a_retry_behind_a_slow_command_gets_the_outcome_of_its_first_attempt(

@@ -122,7 +122,7 @@ def test_a_forked_child_leaves_the_database_alone() -> None:
     assert member.restarted().machine.last_id() == 1
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_a_migration_survives_a_storm(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
 

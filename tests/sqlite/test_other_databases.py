@@ -60,6 +60,7 @@ def other(request: Any, file: Path) -> Iterator[sa.Engine]:
     engine.dispose()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -87,6 +88,7 @@ def test_a_write_fails_its_command_even_if_that_catches_the_error(sql: str, othe
     assert dump(file) != before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statements",
     [

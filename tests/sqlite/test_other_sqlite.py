@@ -157,6 +157,7 @@ def shops(tmp_path: Path) -> Iterator[Shops]:
             each.wait()
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("groups", [["abc"], ["a", "b", "c"]], ids=["at once", "in turn"])
 def test_stopping_all_members_under_load_changes_no_value(shops: Shops, groups: list[str]) -> None:
     shops.start("abc", OLD)
@@ -169,6 +170,7 @@ def test_stopping_all_members_under_load_changes_no_value(shops: Shops, groups: 
         shops.check_ledger()
 
 
+@pytest.mark.lengthy
 def test_a_sole_member_keeps_its_values_through_a_failed_start_and_a_move(shops: Shops) -> None:
     shops.names = "a"
     shops.start("a", OLD)
@@ -189,6 +191,7 @@ def test_a_sole_member_keeps_its_values_through_a_failed_start_and_a_move(shops:
     shops.check_ledger()
 
 
+@pytest.mark.lengthy
 def test_a_rolling_change_under_load_and_with_a_crash_changes_no_value(shops: Shops) -> None:
     shops.start("abc", OLD)
     shops.load("abc")
@@ -212,6 +215,7 @@ def test_a_rolling_change_under_load_and_with_a_crash_changes_no_value(shops: Sh
     shops.check_totals()
 
 
+@pytest.mark.lengthy
 def test_a_member_that_returns_with_the_old_version_takes_a_snapshot(shops: Shops) -> None:
     shops.start("abc", OLD)
     shops.stop("abc")
@@ -221,6 +225,7 @@ def test_a_member_that_returns_with_the_old_version_takes_a_snapshot(shops: Shop
     shops.check_totals()
 
 
+@pytest.mark.lengthy
 def test_large_writes_of_bound_values_halt_no_member_of_a_mixed_cluster(shops: Shops) -> None:
     shops.start("abc", OLD)
     shops.check_totals()  # A healthy member may not have applied the initial rows yet.
@@ -231,6 +236,7 @@ def test_large_writes_of_bound_values_halt_no_member_of_a_mixed_cluster(shops: S
     shops.check_ledger()
 
 
+@pytest.mark.lengthy
 def test_members_that_have_all_crashed_do_not_wait_for_each_other(shops: Shops) -> None:
     shops.start("abc", OLD)
     shops.load("a", "counted")

@@ -172,6 +172,7 @@ async def test_restarts_do_not_displace_the_snapshot_from_before_a_mistake(
     assert diary.balances()["ann"] == 989
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("budget", "ending"), [(0, "snapshot"), (3 << 20, "long log"), (1 << 30, "snapshot")]
 )

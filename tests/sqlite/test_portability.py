@@ -33,6 +33,7 @@ def leader() -> Leader:
     return leader
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "function"),
     [

@@ -66,6 +66,7 @@ def test_savepoints_have_the_syntax_of_sqlite() -> None:
         leader.machine.select("savepoint a")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "reason"),
     [

@@ -177,6 +177,7 @@ def test_the_previous_release_has_the_same_results_checksums_and_snapshots(
         assert path.write_bytes(loaded.snapshot()) < SMALL
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.parametrize(
     ("is_old", "mebibytes", "sql"),

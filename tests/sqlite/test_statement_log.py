@@ -162,6 +162,7 @@ class Plain:
         return {name: rows for name, rows in tables.items() if rows}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("base", [Script, SharingScript, RollingScript])
 def test_all_members_and_a_replay_get_the_rows_of_plain_sqlite(
@@ -358,6 +359,7 @@ def test_a_deferred_key_is_checked_before_its_command_is_logged() -> None:
     assert_replays(leader)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "definitions",
     [

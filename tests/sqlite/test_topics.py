@@ -99,6 +99,7 @@ async def watching(member: Any, *tenants: str) -> list[asyncio.Task[int]]:
     return tasks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.slow)])
 async def test_a_command_only_reruns_the_watches_of_its_topic(cluster: Members, size: int) -> None:
     writer, member = (
@@ -111,6 +112,7 @@ async def test_a_command_only_reruns_the_watches_of_its_topic(cluster: Members, 
     assert await bob == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [

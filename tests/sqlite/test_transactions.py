@@ -31,6 +31,7 @@ def member(request: pytest.FixtureRequest, kind: type[Member]) -> Member:
     return kind(request.param())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "reason"),
     [
@@ -135,6 +136,7 @@ def test_the_last_rowid_does_not_depend_on_earlier_commands(member: Member) -> N
         assert each.submit(Script.insert, f"{BOB} on conflict do update set name = 'rob'") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "last",
     ["select 1", ANN, "drop table notes", f"update parents set id = {2**63 - 1} - id", "delete from parents"],
@@ -154,6 +156,7 @@ def test_a_caught_type_error_keeps_the_rows_that_plain_sqlite_keeps(member: Memb
     assert member.apply(*batch) == [[], expected]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sql", [ANN, "drop table notes", "begin", "pragma query_only = off", "vacuum"])
 def test_a_query_cannot_write(member: Member, sql: str) -> None:
     with pytest.raises(UsageError):
@@ -349,6 +352,7 @@ def run_plainly(path: Any, statements: list[str], catches: bool) -> list[Any] | 
         return rows
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(seed_or(1), seed_or(1) + 4))
 @pytest.mark.parametrize("cls", [Script, SharingScript, RollingScript])
 @pytest.mark.slow

@@ -87,6 +87,7 @@ def test_an_entry_that_the_first_batch_of_a_segment_replaces_is_not_read() -> No
     assert [*member.stored().entries()] == [entry(1), *batch]
 
 
+@pytest.mark.slow
 def test_the_last_day_can_be_reached_with_few_snapshots_and_older_files_go() -> None:
     member, index_at = Member(), {}
     for hour in range(60):
@@ -109,6 +110,7 @@ def test_a_busy_member_stays_within_its_budget_and_uses_most_of_it() -> None:
     assert member.last - member.earliest() > 100
 
 
+@pytest.mark.slow
 def test_on_a_small_disk_it_always_reaches_back_over_most_of_its_log() -> None:
     member = Member()
     member.files.set_capacity(40 * SEGMENT)

@@ -134,6 +134,7 @@ def test_the_sample_deletes_segments_several_times() -> None:
     assert 60 < found.base.index <= 63
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [None, *range(scaled(2, nightly=6))])
 def test_a_power_cut_at_any_operation_loses_nothing_that_is_needed(seed: int | None) -> None:
@@ -293,6 +294,7 @@ def test_a_torn_reset_does_not_change_the_log() -> None:
     assert models(steps)[3].fits(storage.load())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("close", [False, True], ids=["killed", "closed"])
 def test_any_flipped_byte_of_a_compacted_log_is_repaired_or_reported(close: bool) -> None:

@@ -63,6 +63,7 @@ def fits(state: State, batches: list[Batch], acknowledged: int) -> bool:
     return state in states(batches)[acknowledged : acknowledged + 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [None, *range(scaled(4, nightly=12))])
 def test_a_power_cut_at_any_operation_loses_nothing_acknowledged(seed: int | None) -> None:
     fuse = Fuse(0)

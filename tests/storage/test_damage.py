@@ -119,6 +119,7 @@ def test_the_sample_has_several_segments_with_several_records_each(damaged: Dama
     assert all(len(find_records(data)) >= 2 for data in damaged.sound.values())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 def test_any_flipped_bit_is_repaired_or_reported(damaged: Damaged) -> None:
     """Each byte has one flipped bit, at a position that changes from byte to byte."""
@@ -135,6 +136,7 @@ def test_any_flipped_bit_is_repaired_or_reported(damaged: Damaged) -> None:
     assert reported >= (records - 1) * 64, "nearly every flip within a record is noticed"
 
 
+@pytest.mark.slow
 def test_a_flipped_byte_in_any_record_but_the_last_is_reported_at_that_record(damaged: Damaged) -> None:
     path = damaged.paths[0]
     sound = damaged.sound[path]
@@ -149,6 +151,7 @@ def test_a_flipped_byte_in_any_record_but_the_last_is_reported_at_that_record(da
             assert (caught.value.path, caught.value.offset) == (path, begin)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 def test_a_file_that_is_cut_off_anywhere_is_repaired_or_reported(damaged: Damaged) -> None:
     for path, sound in damaged.sound.items():

@@ -119,6 +119,7 @@ def write_and_tidy(files: MemoryFiles) -> None:
     snapshots.keep([])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [None, *range(8)])
 @pytest.mark.parametrize("work", [write_and_tidy, receive_and_tidy])
 def test_a_power_cut_at_any_operation_leaves_only_complete_snapshots(work: object, seed: int | None) -> None:

@@ -74,6 +74,7 @@ with Replica(Counter[str](), name="a", data_dir="data", initial_cluster=sys.argv
 """
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("shared", [False, True])
 def test_greenlets_share_a_replica(shared: bool, peers: str, tmp_path: Path) -> None:
     assert output_of(GEVENT + GREEN_REPLICA, tmp_path, peers, str(shared)) == ["True True"]
@@ -218,6 +219,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["sync", "asyncio"])
 def test_a_frozen_date_neither_expires_locks_nor_stops_the_clock(
     kind: str, peers: str, tmp_path: Path

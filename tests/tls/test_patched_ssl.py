@@ -53,6 +53,7 @@ def run_python(home, *arguments):
     return done.stdout.splitlines()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.processes
 @pytest.mark.parametrize("moment", ["before import", "after import", "after start"])
 @pytest.mark.parametrize("library", PATCHES)
@@ -178,6 +179,7 @@ for call, authority in ((etcd, "ours/ca.pem"), (page, "ours/ca.pem"), (remote, "
 """
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.processes
 @pytest.mark.parametrize("is_late", [False, True])
 @pytest.mark.parametrize("library", PATCHES)

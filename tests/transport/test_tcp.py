@@ -88,6 +88,7 @@ class TestContract(TransportSuite):
 SUITE = sorted(name for name in vars(TransportSuite) if name.startswith("test_"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SUITE)
 def test_contract_holds_on_uvloop(name: str) -> None:
     made: list[TcpTransport] = []

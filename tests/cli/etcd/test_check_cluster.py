@@ -30,6 +30,7 @@ def test_a_prefix_with_keys_is_left_alone(oarlock: Oarlock, member: ProcessClust
     assert oarlock("del", "mine/1", endpoint)[1] == "1\n"
 
 
+@pytest.mark.lengthy
 def test_the_memory_of_keys_is_measured_by_oarlock_and_by_etcdctl(
     oarlock: Oarlock, member: ProcessCluster, etcdctl_binary: str
 ) -> None:

@@ -36,6 +36,7 @@ def test_a_range_request_asks_for_a_key_that_was_written(linearizable: bool) -> 
     assert request.range_end == b""
 
 
+@pytest.mark.slow
 @given(st.integers(1, 256), st.integers(0, 300))
 def test_a_transaction_uses_one_key_throughout(key_size: int, value_size: int) -> None:
     request = rpc_pb2.TxnRequest.FromString(txn_requests(Random(1), 9, key_size, value_size)())

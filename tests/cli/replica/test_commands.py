@@ -93,6 +93,7 @@ class Packed(msgspec.Struct, array_like=True, tag=True):
 NOON = datetime(2030, 1, 31, 12, tzinfo=UTC)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "value"),
     [

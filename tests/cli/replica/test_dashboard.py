@@ -84,6 +84,7 @@ def test_only_the_page_can_read_and_act_and_only_on_what_it_has_shown(oarlock_me
         insist(names_the_member)  # The dashboard polls for the status in the background.
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("act", "verb"), [("retry_dead", "Retried"), ("delete_dead", "Deleted")])
 def test_an_action_on_all_dead_letters_spares_the_jobs_that_have_changed_since(oarlock_member, act, verb):
     mail = oarlock_member.client.queue("mail", int)

@@ -270,6 +270,7 @@ async def test_a_shared_member_answers(cluster: Members, sql) -> None:
     assert (await replica.query(Bank.balances))["ann"] == 7
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 def test_a_member_of_0_11_follows_but_does_not_lead(shops: Shops, oarlock: Oarlock, tmp_path_factory) -> None:
     def write(name: str) -> str:

@@ -43,6 +43,7 @@ async def tie_breaker(team: Members, *arguments: str, **environment: str) -> Asy
     assert SECRET not in log.read_text()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_class", [False, True])
 async def test_the_job_runs_on_the_last_host_of_the_program(team: Members, has_class: bool) -> None:
     arguments = ["--initial-cluster", ",".join(f"{name}={url}" for name, url in team.peers.items())]
@@ -80,6 +81,7 @@ async def test_a_tie_breaker_that_waits_to_join_stops_on_a_signal(team: Members)
     assert "while this member was waiting to start" in log.read_text()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("options", "build"), [([], "(automatic)"), (["--build", "v7"], "v7"), (["--no-build"], "")]
 )

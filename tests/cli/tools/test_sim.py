@@ -170,7 +170,7 @@ def test_the_legend_explains_the_log(oarlock: Oarlock, failure: Path) -> None:
         assert re.search(rf"^{kind} ", out, re.MULTILINE)
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_a_shrunk_failure_is_smaller_and_still_fails(oarlock: Oarlock, failure: Path) -> None:
     code, out, err = oarlock("sim", "shrink", str(failure), "--jobs", "2", "--seconds", "200s")
     assert code == 0

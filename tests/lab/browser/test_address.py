@@ -17,6 +17,7 @@ def expect_paused_at(page, clock):
     expect(page.locator("#play")).to_have_text("play")
 
 
+@pytest.mark.lengthy
 def test_a_reload_returns_to_the_paused_moment(lab, open_page):
     page = open_page(link(lab, THREE, 3), animated=True)
     page.locator("#play").click()
@@ -30,6 +31,7 @@ def test_a_reload_returns_to_the_paused_moment(lab, open_page):
     assert float(page.locator("#moment").input_value()) == pytest.approx(moment, abs=0.01)
 
 
+@pytest.mark.lengthy
 def test_the_address_follows_a_dragged_timeline_to_its_last_moment(lab, open_page):
     """Browsers refuse more than 200 changes of the address within ten seconds."""
     page = open_page(link(lab, THREE, 3), animated=True)
@@ -56,6 +58,7 @@ def test_a_changed_lesson_survives_a_reload_and_back_returns_to_the_change(lab, 
     expect(page.get_by_role("button", name="Back to the lesson")).to_be_visible()
 
 
+@pytest.mark.lengthy
 def test_back_returns_from_a_lesson_to_the_run(lab, open_page):
     page = open_page(link(lab, THREE, 3))
     act(page, 1, "stop")

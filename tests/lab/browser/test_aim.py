@@ -29,6 +29,7 @@ def click_again(page):
     page.mouse.up()
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(("label", "command"), [("stop", "crash+1"), ("add n4", "add+4")])
 def test_a_double_click_is_one_action(lab, open_page, label, command):
     page = open_page(link(lab, THREE, 3))
@@ -66,6 +67,7 @@ def test_a_click_on_its_way_to_skip_answers_no_question(lab, open_page):
     expect(page.locator("#verdict")).to_contain_text("Not quite")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("place", ["picture", "list"])
 def test_reaching_for_a_message_pauses_the_run_so_that_it_can_be_dropped(lab, open_page, place):
     page = open_page(link(lab, WRITING, 1.905), animated=True)

@@ -111,6 +111,7 @@ def outcomes(page, count):
     return page.evaluate("window.outcomes")
 
 
+@pytest.mark.lengthy
 def test_a_failed_job_is_found_retried_and_seen_to_finish(member, aside, open_page):
     mail, sent, may_finish = member.client.queue("mail", dict[str, str]), [], threading.Event()
     job = aside(fail, mail, {"to": "ann"}, "no such user")
@@ -194,6 +195,7 @@ def delayed(queue):
     return [job.id for job in queue.jobs("delayed")]
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("height", [600, 2000])  # The taller window cannot scroll.
 def test_a_button_stays_under_the_pointer_while_lines_above_it_come_and_go(member, aside, open_page, height):
     mail = member.client.queue("mail", int)
@@ -216,6 +218,7 @@ def test_a_button_stays_under_the_pointer_while_lines_above_it_come_and_go(membe
         assert aside(delayed, mail) == jobs
 
 
+@pytest.mark.lengthy
 def test_a_button_that_has_taken_the_place_of_another_refuses_the_click(member, aside, open_page):
     mail = member.client.queue("mail", int)
     jobs = [aside(lambda hours=hours: mail.put(0, delay=3600 * hours)) for hours in range(1, 5)]
@@ -253,6 +256,7 @@ def test_a_failed_poll_leaves_the_traceback_open_and_a_problem_can_be_dismissed(
         expect(page.locator(".jobs details code")).to_be_visible()
 
 
+@pytest.mark.lengthy
 def test_the_exact_match_is_first_and_its_name_leads_to_its_section(member, aside, open_on_phone):
     def fill():
         for number in range(31):
@@ -269,6 +273,7 @@ def test_the_exact_match_is_first_and_its_name_leads_to_its_section(member, asid
             expect(page.locator("#queue h2")).to_be_in_viewport()
 
 
+@pytest.mark.lengthy
 def test_a_dialog_only_affects_what_it_was_opened_for(member, aside, open_page, monkeypatch):
     # A client in another language may use one owner for all its turns.
     monkeypatch.setattr("oarlock.library.access.Access.new_owner", lambda _: "host/1/owner")
@@ -341,6 +346,7 @@ def test_an_old_tab_advises_to_open_the_new_address(member, open_page):
             assert all("Failed to load resource" in error for error in open_page.leave())
 
 
+@pytest.mark.lengthy
 def test_markup_stays_text_among_20000_structures(member, aside, open_page):
     cluster, lost = member.client, threading.Event()
 

@@ -33,6 +33,7 @@ def failure(tmp_path):
         assert process.wait() == 1
 
 
+@pytest.mark.lengthy
 def test_a_failure_is_played_with_its_deciding_call_the_variables_and_all_logs(open_page, failure):
     page = open_page(failure)
     outcome = page.locator("#outcome")

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.peers
 HOSTILE = "</script><script>document.title = 'taken'</script><img src=x onerror=\"document.title = 'taken'\">"
 
 
+@pytest.mark.lengthy
 def test_a_saved_run_plays_to_its_end_offline(lab: str, open_page: Pages, tmp_path: Path) -> None:
     page = open_page(link(lab, STORMY, 4.9))
     with page.expect_download() as download:

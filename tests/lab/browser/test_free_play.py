@@ -17,6 +17,7 @@ def write(page, text):
     act(page, 1, "write")
 
 
+@pytest.mark.lengthy
 def test_a_snapshot_replaces_the_log_and_a_follower_installs_it(lab, open_page):
     writes = [(2, f"put x {value}") for value in range(1, 6)]
     page = open_page(link(lab, [*THREE, (1, "crash 3"), *writes], 3))
@@ -90,6 +91,7 @@ def test_a_refusal_is_not_repeated_for_the_next_command_of_that_moment(lab, open
     expect(page.get_by_role("alert")).to_be_hidden()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("width", [1280, 375])
 @pytest.mark.parametrize("texts", [("color=green", "color=red"), ("abcdefghijkl=123456789012",)], ids=len)
 def test_an_entry_shows_its_whole_command(lab, open_page, width, texts):

@@ -20,6 +20,7 @@ def read(page: Page, lesson: Lesson, leave: Callable[[Step], None]) -> None:
     expect(page.locator("#remember li")).to_have_text(list(lesson.remember))
 
 
+@pytest.mark.lengthy
 def test_a_first_visit_on_a_phone_starts_with_one_server_and_few_controls(
     lab: str, open_on_phone: Pages
 ) -> None:
@@ -33,6 +34,7 @@ def test_a_first_visit_on_a_phone_starts_with_one_server_and_few_controls(
     assert page.evaluate("document.documentElement.scrollWidth <= 390"), "the page is too wide"
 
 
+@pytest.mark.lengthy
 def test_by_keyboard_alone(lab: str, open_page: Pages) -> None:
     page = open_page(f"{lab}#lesson={safety.DURABILITY.name}")
 
@@ -48,6 +50,7 @@ def test_by_keyboard_alone(lab: str, open_page: Pages) -> None:
     expect(page.locator("#violation")).to_contain_text("election safety")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("address", "selector", "text"),
     [

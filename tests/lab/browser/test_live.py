@@ -47,6 +47,7 @@ def demo() -> Iterator[str]:
     yield from address_of("demo", "--lab")
 
 
+@pytest.mark.lengthy
 def test_the_demo_is_killed_paused_and_started_from_the_page(demo: str, open_page: Pages) -> None:
     page = open_page(demo, ready=READY)
     headline, rows = page.locator("#headline"), page.locator("tbody tr")

@@ -82,6 +82,7 @@ def novelties(run: Run, start: float, end: float) -> list[float]:
     return sorted({*first.values()})
 
 
+@pytest.mark.lengthy
 def test_every_term_and_symbol_is_explained_before_it_is_shown(lab: str, open_page: Pages) -> None:
     page = open_page(lab)
     explained, seen, early = "", set(), {}

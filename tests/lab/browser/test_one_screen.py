@@ -52,6 +52,7 @@ def middle(page, one, other):
     return (x1 + x2) / 2, (y1 + y2) / 2
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     ("screen", "size"), [*((screen, 5) for screen in SCREENS), (SMALL_LAPTOP, 9), (PHONE, 9)], ids=str
 )
@@ -73,6 +74,7 @@ def test_the_cluster_the_actions_and_the_play_button_stay_in_view(lab, visit, sc
     assert page.evaluate("scrollY") == 0
 
 
+@pytest.mark.lengthy
 @screens([PHONE])
 def test_a_phone_shows_the_logs_or_the_selection_below_the_picture(lab, visit):
     page = visit(link(lab, FIVE, 3))
@@ -85,6 +87,7 @@ def test_a_phone_shows_the_logs_or_the_selection_below_the_picture(lab, visit):
     assert hidden(page, ".logs .entry, .member .body, #play") == []
 
 
+@pytest.mark.lengthy
 @screens([SMALL_LAPTOP, PHONE])
 def test_a_pointer_cuts_and_restores_a_link_and_stops_a_member(lab, visit):
     page = visit(link(lab, FIVE, 3))
@@ -115,6 +118,7 @@ def test_the_tap_that_closes_the_actions_cuts_no_link(lab, visit):
     expect(page.locator(".link.cut")).to_have_count(1)
 
 
+@pytest.mark.lengthy
 @screens([SMALL_LAPTOP, PHONE])
 def test_the_keyboard_cuts_a_link_and_stops_a_member(lab, visit):
     page = visit(link(lab, FIVE, 3))

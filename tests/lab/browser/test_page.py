@@ -158,6 +158,7 @@ def test_the_ring_shows_each_member_as_it_is(lab: str, open_page: Pages) -> None
         assert members(page) == ring(state_at(run, moment))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390)])
 def test_axe_finds_nothing_on_any_tab(lab: str, open_page: Pages, scheme: Any, width: int) -> None:
     page = open_page(link(lab, STORMY, 2.51), scheme=scheme, width=width)

@@ -36,6 +36,7 @@ def test_the_file_fits_beside_the_picture():
     assert [line for line in file_with().splitlines() if len(line) > 79] == []
 
 
+@pytest.mark.sampled(10)
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "mistake"), [(name, each) for name in WRONG for each in WRONG[name]])
 def test_a_wrong_answer_violates_its_property(name, mistake):

@@ -25,6 +25,7 @@ def test_the_file_is_written_once_and_all_its_functions_are_empty(tmp_path, caps
     assert file.read_text() == "mine"
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 def test_a_complete_solution_passes_alone_and_together(tmp_path, capsys):
     file = tmp_path / "my_raft.py"

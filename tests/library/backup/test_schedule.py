@@ -188,6 +188,7 @@ async def test_members_that_all_take_the_same_turn_lose_nothing(fleet, shelf, mo
     assert not shelf.catalog().conflict()
 
 
+@pytest.mark.sampled(1)
 @both_foundings
 async def test_empty_members_refuse_to_found_a_cluster_or_restore_one(fleet, shelf, listed, monkeypatch):
     newest = await leave_backups(fleet, shelf, 2)

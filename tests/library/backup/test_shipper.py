@@ -147,6 +147,7 @@ async def leave_pieces(fleet, shelf, machine=Counter, amounts=(1, 10, 100, 1000)
     assert (len(shelf.backups()), len(shelf.pieces())) == (1, len(amounts) - 1)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("machine", "listed"), [(Counter, ""), (Rows, ""), (Counter, "abc")])
 async def test_a_cluster_that_was_stopped_cleanly_comes_back_with_every_write(fleet, shelf, machine, listed):
     fleet.machine, fleet.initial, fleet.listed = machine, "abc", listed

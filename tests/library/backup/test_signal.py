@@ -91,6 +91,7 @@ async def comes_back_with(fleet, shelf, value):
     assert not shelf.catalog().conflict()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("returns", [False, True])
 async def test_two_of_three_restored_members_write_backups(fleet, shelf, hasty, returns):
     async def restore(name):
@@ -114,6 +115,7 @@ async def test_two_of_three_restored_members_write_backups(fleet, shelf, hasty, 
     await comes_back_with(fleet, shelf, value)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("later_backups", [0, 1, 3])
 async def test_four_of_five_new_members_write_backups(fleet, shelf, hasty, later_backups):
     fleet.initial, is_pruned = "abcde", later_backups == 3
@@ -161,6 +163,7 @@ async def test_members_that_find_no_backup_say_where_they_have_looked(fleet, she
     assert "begins empty" not in caplog.text
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("initial", ["a", "abc"], ids=["founded", "waiting for the others"])
 async def test_a_member_that_began_empty_by_mistake_says_so_and_spoils_nothing(
     fleet, shelf, tmp_path, caplog, looks, monkeypatch, initial

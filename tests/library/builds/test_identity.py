@@ -70,6 +70,7 @@ def test_a_module_counts_if_the_class_uses_it(tmp_path, monkeypatch, outside, in
             sys.modules.pop(name, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("outside", "inside", "edited", "counts"),
     [
@@ -180,6 +181,7 @@ def identity(tmp_path, monkeypatch) -> Callable[[str], BuildIdentity]:
     return identify
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "difference"),
     [
@@ -233,6 +235,7 @@ SOME_LINES = "Annotated[list[Line], pydantic.Field(min_length=1)]"
 BEHIND_ALIAS = f"\ntype Lines = {SOME_LINES}\n{ORDER}Lines"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("outside", "inside"),
     [
@@ -313,6 +316,7 @@ def sides_of(source: str) -> list[str]:
     return [re.sub(r"<([^<>|]*)\|([^<>]*)>", side, source) for side in (r"\1", r"\2")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outside", DATA_EDITS)
 def test_the_automatic_build_sees_an_edit_of_data(identity, outside) -> None:
     before, after = sides_of(SMALL_BANK.format(outside=outside, inside="return rule"))
@@ -353,6 +357,7 @@ def test_a_constant_that_only_runs_outside_commands_may_differ_between_hosts(ide
     assert identity(source).build == identity(source.replace("'a'", "'b'")).build
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [AUTOMATIC, "1"])
 @pytest.mark.parametrize(
     ("outside", "price"),

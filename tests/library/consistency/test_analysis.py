@@ -216,6 +216,7 @@ NO_STATE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", NO_STATE)
 def test_the_caches_in_a_message_settle_it(deploy, case):
     message = objection(after_deployment(deploy, **NO_STATE[case]))

@@ -77,6 +77,7 @@ def program(facility, place):
     return changes | {"top": f"{top}\n{changes.get('top', '')}", "command": use.format(path)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("facility", FACILITIES)
 def test_a_facility_needs_no_declaration(deploy, facility, place):
@@ -144,6 +145,7 @@ STATE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", STATE)
 def test_what_commands_change_and_read_is_still_no_facility(deploy, case):
     message = objection(after_deployment(deploy, **STATE[case]))

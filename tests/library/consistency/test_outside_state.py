@@ -59,6 +59,7 @@ def run(patch: pytest.MonkeyPatch, definitions: str, body: str, item: str = "Sea
 COUNTING = "LOG = []\ndef count(): LOG.append(1); return len(LOG)\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "definitions", "body"),
     [
@@ -127,6 +128,7 @@ def test_a_sentinel_in_the_state_keeps_the_log_while_it_is_there(
     adapter.capture().close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("definitions", "body"),
     [

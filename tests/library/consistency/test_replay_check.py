@@ -174,6 +174,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Checke
     return apply
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after", [(), (SUM,)])
 @pytest.mark.parametrize("name", ["text", "untyped", "record", "with_float", "fails_at_first", "fails_later"])
 def test_another_result_is_refused_at_every_start(run, tmp_path: Path, name: str, after: tuple[str]) -> None:
@@ -185,6 +186,7 @@ def test_another_result_is_refused_at_every_start(run, tmp_path: Path, name: str
     assert f"remove {tmp_path / 'checksums'}" in str(refused.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

@@ -332,6 +332,7 @@ class Shop(oarlock.StateMachine):
         return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("query", queries_of(Shop), ids=lambda query: query.__name__)
 def test_a_query_inherits_what_it_reads_without_having_set_it(query: Any) -> None:
     expected = {"sets": ((TENANT,), ()), "ignores": ((), ())}
@@ -478,6 +479,7 @@ class CallableListener:
         read()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("target", "name", "listener", "is_of_reads"),
     [

@@ -107,6 +107,7 @@ async def use_defaults(caller: Any, kind: Any, order: Any) -> None:
     assert await caller.query(kind.quote, order(cents=1), high=5) == order(cents=1)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("base", "version", "build"),

@@ -186,6 +186,7 @@ async def test_commands_in_flight_during_the_switch_run_once(shops: Shops) -> No
     assert sorted(await shops["b"].query(Shop.sold)) == sorted(answers.items())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("order", [["a"], ["abc"], ["a", "b", "c"]], ids=" ".join)
 async def test_any_build_can_follow_a_clean_stop_under_load(shops: Shops, order: list[str]) -> None:
     names, answers = "".join(order), dict[int, str]()
@@ -321,6 +322,7 @@ async def test_three_builds_without_a_majority_are_named(shops: Shops) -> None:
     assert await canary.submit(Shop.sell, 2) == "NewShop"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("only_locks", [False, True])
 async def test_a_canary_does_not_keep_the_whole_log(shops: Shops, monkeypatch, only_locks: bool) -> None:
     canary = await shops.with_canary()
@@ -335,6 +337,7 @@ async def test_a_canary_does_not_keep_the_whole_log(shops: Shops, monkeypatch, o
     assert await canary.submit(Shop.sell, 0) == "Shop"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("options", [{}, {"data_dir": None}], ids=["disk", "memory"])
 async def test_a_declared_version_migrates_once_after_the_switch(shops: Shops, options) -> None:
     await shops.start("abc", Shop, **options)

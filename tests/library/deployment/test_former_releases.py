@@ -14,6 +14,7 @@ from tests.library.deployment.test_releases import TODAY, MixedServers
 pytestmark = pytest.mark.peers
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     ("release", "machine", "build"),
     [

@@ -146,6 +146,7 @@ def servers(tmp_path: Path) -> Iterator[Servers]:
             process.wait()
 
 
+@pytest.mark.lengthy
 def test_a_canary_a_rolling_edit_and_their_rollbacks(servers: Servers) -> None:
     servers.found("old")
     steps = (
@@ -161,6 +162,7 @@ def test_a_canary_a_rolling_edit_and_their_rollbacks(servers: Servers) -> None:
     assert not [name for name in "abc" if "differ" in (servers.directory / f"{name}.log").read_text()]
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("finds_peers", [False, True], ids=["add_self", "bootstrap_expect"])
 def test_blue_green(servers: Servers, finds_peers: bool) -> None:
     servers.finds_peers = finds_peers
@@ -182,6 +184,7 @@ def until_stuck(servers: Servers, needed: str) -> None:
     insist(claims)
 
 
+@pytest.mark.lengthy
 def test_after_kill_9_of_all_the_old_build_runs_once_more_or_an_operator_accepts(servers: Servers) -> None:
     servers.found("old")
     servers.stop("abc", signal.SIGKILL)
@@ -206,6 +209,7 @@ def test_after_kill_9_of_all_the_old_build_runs_once_more_or_an_operator_accepts
     assert len({total - count for count, total in (servers.rows(name)[-1].answer for name in "abc")}) == 1
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.parametrize("release", PEER_RELEASES)
 def test_a_cluster_of_the_previous_release_adopts_builds_and_gives_them_up(

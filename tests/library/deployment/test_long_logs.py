@@ -92,6 +92,7 @@ async def test_the_build_in_force_replays_its_log_from_the_files(shops, before):
     assert await shops["a"].query(Till.sold) == {"Till": SALES}
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("build", ["NewTill", False])
 async def test_another_build_stands_by_and_takes_over_from_the_others(shops, build):
     await shops.start("abc", Till)
@@ -128,6 +129,7 @@ async def test_a_member_that_can_write_no_snapshot_keeps_the_log_for_its_followe
     assert shops["a"].status().first_index <= index + 1
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("before", "after"), [("same", "same"), (False, "first"), (False, False), (None, None)]
 )
@@ -179,6 +181,7 @@ async def test_a_member_that_stands_by_falls_behind_at_its_limit_until_it_gets_a
     assert await shops["c"].query(Till.sold) == {"Till": SALES + 1}
 
 
+@pytest.mark.lengthy
 async def test_a_member_that_has_fallen_behind_at_its_limit_takes_over(shops):
     await overfill_a_standby(shops)
     await shops.deploy("ba", NewTill)

@@ -87,6 +87,7 @@ def servers(request: pytest.FixtureRequest, unstarted: MixedServers, previous: R
     return unstarted
 
 
+@pytest.mark.lengthy
 def test_with_default_arguments_a_cluster_is_upgraded_edited_and_rolled_back(
     unstarted: MixedServers, previous: Release
 ) -> None:
@@ -103,6 +104,7 @@ def test_with_default_arguments_a_cluster_is_upgraded_edited_and_rolled_back(
     assert not servers.false_alarms()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("build", ["old", "cents"])
 def test_with_default_arguments_a_database_gets_a_build_and_is_rolled_back(
     unstarted: MixedServers, previous: Release, build: str
@@ -120,6 +122,7 @@ def test_with_default_arguments_a_database_gets_a_build_and_is_rolled_back(
     assert not servers.false_alarms()
 
 
+@pytest.mark.lengthy
 def test_both_releases_run_under_one_build_name(servers: MixedServers, previous: Release) -> None:
     # Each release opens the other's snapshot after a clean stop, and its log after a crash.
     steps = (
@@ -136,6 +139,7 @@ def test_both_releases_run_under_one_build_name(servers: MixedServers, previous:
     assert not servers.false_alarms()
 
 
+@pytest.mark.lengthy
 def test_a_new_build_brings_todays_release_and_is_rolled_back(
     servers: MixedServers, previous: Release
 ) -> None:
@@ -150,6 +154,7 @@ def test_a_new_build_brings_todays_release_and_is_rolled_back(
     assert not servers.false_alarms()
 
 
+@pytest.mark.lengthy
 def test_each_release_fetches_the_state_from_the_other(servers: MixedServers, previous: Release) -> None:
     # A killed member leaves no snapshot, so only the last member of the outgoing build has the state.
     servers.on(TODAY).deploy("ab", "new", signal.SIGKILL)
@@ -161,6 +166,7 @@ def test_each_release_fetches_the_state_from_the_other(servers: MixedServers, pr
     assert not servers.false_alarms()
 
 
+@pytest.mark.lengthy
 def test_a_new_build_brings_todays_release_and_an_upgrade(servers: MixedServers) -> None:
     servers.on(TODAY).deploy("ab", "cents")
     servers.until_all()
@@ -171,6 +177,7 @@ def test_a_new_build_brings_todays_release_and_an_upgrade(servers: MixedServers)
     assert not servers.false_alarms()
 
 
+@pytest.mark.lengthy
 def test_both_releases_run_the_upgrade_of_one_build(servers: MixedServers, previous: Release) -> None:
     servers.on(TODAY).deploy("a", "cents")
     servers.on(previous).deploy("bc", "cents")

@@ -146,6 +146,7 @@ async def test_a_build_is_tried_again_once_the_data_is_corrected_and_its_members
     assert await pay(shops["c"]) == 3
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("names", "kind"), [("a", Euros), ("a", Cents), ("abc", Euros), ("abc", Cents)])
 async def test_a_rolling_deployment_follows_a_failure_on_all_members(shops, names, kind) -> None:
     await found(shops, names)

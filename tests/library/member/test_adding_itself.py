@@ -30,6 +30,7 @@ async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
         yield fleet
 
 
+@pytest.mark.lengthy
 async def test_ten_that_start_at_once_get_in_and_a_learner_takes_the_place_of_a_leader_that_leaves(
     fleet: Fleet,
 ) -> None:
@@ -63,6 +64,7 @@ async def test_the_same_arguments_serve_after_a_restart_and_after_the_loss_of_th
     assert await fleet["b"].query(Counter.read) == 5
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("options", [{"add_self": True}, {"secret": SECRET}], ids=["add_self", "secret"])
 async def test_a_first_member_that_has_lost_its_data_starts_no_second_cluster(fleet: Fleet, options) -> None:
     await fleet.start("abc", **options)

@@ -50,6 +50,7 @@ def names(member):
     return "".join(sorted(each.name for each in member.members))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_disks", [True, False])
 async def test_members_that_start_at_once_form_one_cluster(fleet, has_disks):
     fleet.listed, fleet.directory = "abcde", fleet.directory if has_disks else None
@@ -131,6 +132,7 @@ async def test_two_clusters_under_one_name_both_report_it_and_get_no_new_member(
     await starting
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("places", ["xyz", "bca"])
 async def test_all_members_move_at_once_even_to_the_addresses_of_each_other(fleet, places, caplog):
     await fleet.start("abc")

@@ -9,6 +9,7 @@ from oarlock.runtime.runtime import Runtime
 from tests.library.fleet import Counter, fleet_in
 
 
+@pytest.mark.slow
 async def test_an_interrupted_rejoin_of_a_restored_cluster_continues(tmp_path, monkeypatch):
     async with fleet_in(tmp_path) as fleet:
         fleet.initial = "d"

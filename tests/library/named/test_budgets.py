@@ -239,7 +239,7 @@ def is_over_a_limit(machine, after):
     return sum(after.values()) > machine._bytes >= machine._bytes_max
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", range(2))
 def test_a_transaction_does_what_its_steps_do_one_by_one_or_nothing(seed, monkeypatch):
     monkeypatch.setattr(ordered_keys, "_RUN_MAX", 4)

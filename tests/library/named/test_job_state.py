@@ -164,6 +164,7 @@ def check_indexes(member):
         assert sorted(keys) == sorted(member.machine._structures["q"].battery.keys)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_members_agree_and_every_index_matches_the_entries(seed, small):
@@ -188,6 +189,7 @@ def test_members_agree_and_every_index_matches_the_entries(seed, small):
                 assert eager.ids(state) == lazy.ids(state) == restarting.ids(state)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", STATES)
 def test_a_job_that_keeps_its_state_is_listed_once_while_others_change(state, small):
     calls, member, compared = Calls(state), Member(step=0), 0

@@ -222,6 +222,7 @@ async def test_a_member_forgets_old_lists_but_not_their_waiters(client, members,
     assert members.running["a"]._adapter.watchers == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [

@@ -87,6 +87,7 @@ def test_every_operation_that_names_its_keys_is_a_step():
     assert on_keys - STEPS == set(), "declare the operation with `step=True`"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("existing", [(), KEYS[:1], KEYS], ids=len)
 @pytest.mark.parametrize("name", OWN_REHEARSALS)
 def test_a_rehearsal_changes_nothing_and_predicts_the_result_and_the_growth(name, existing):

@@ -275,6 +275,7 @@ def expected_size(machine, name, level):
     return whole if level < 3 else whole + sum(map(len, {*schemas})) - sum(len(each) - 21 for each in schemas)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_sizes_are_exact_and_a_snapshot_is_unaffected_by_later_commands(seed):

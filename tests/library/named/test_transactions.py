@@ -54,6 +54,7 @@ def entries(member):
     return sum(log.entry(index).kind is EntryKind.COMMAND for index in range(1, log.last_index + 1))
 
 
+@pytest.mark.slow
 def test_the_steps_run_in_order_and_each_has_a_result(oarlock_member):
     accounts.set("ann", 10)
     with cluster.transaction() as tx:
@@ -76,6 +77,7 @@ def test_the_steps_run_in_order_and_each_has_a_result(oarlock_member):
     assert (accounts.copy(), hits.copy(), seen.copy(), mail.waiting()) == ({"ann": 7, "bob": 3}, {}, {"a"}, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("require", "text"),
     [
@@ -103,6 +105,7 @@ def test_a_failed_condition_is_named_and_nothing_is_applied(oarlock_member, requ
         _ = added.result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fail", "cause"),
     [
@@ -175,6 +178,7 @@ def test_the_limits_are_refused_before_anything_is_applied(oarlock_member, monke
     assert hits.get("a") == steps.STEPS_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [

@@ -60,6 +60,7 @@ def rename(user):
     return user
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_after_reading_a_newer_value_a_process_still_writes_other_keys_and_structures(oarlock_member, kind):
     new, old, bob = cluster.dict("users", NewUser), cluster.dict("users", kind), kind(name="bob")
@@ -136,6 +137,7 @@ def test_a_value_that_the_program_holds_is_never_forgotten(oarlock_member, kind)
             cluster.queue("teams to do", list[kind]).put([value])
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_values_that_the_program_has_dropped_take_no_memory(oarlock_member, kind):

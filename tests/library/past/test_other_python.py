@@ -53,6 +53,7 @@ except oarlock.IncompatibleCode as error:
 """
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.peers
 @pytest.mark.parametrize("release", [RELEASE_0_10, RELEASE_0_11], ids=["0.10", "0.11"])
 def test_only_an_unedited_class_gives_the_past_from_before_the_upgrade(

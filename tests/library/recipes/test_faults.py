@@ -35,7 +35,7 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 @pytest.mark.usefixtures("quiet")
 def test_simulated_seeds_pass_and_are_reproducible() -> None:
     outcomes = [run_plan(plan_of(seed)) for seed in (7, 8, 11, 7)]

@@ -38,6 +38,7 @@ async def handle(request: pytest.FixtureRequest, members: Members, setup: Setup)
     return replica if request.param == "replica" else members.connect(kind=kind)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("battery", [False, True], ids=["built-in", "battery"])
 @in_process
 async def test_waiters_get_a_lock_in_order_with_one_entry_per_handover(
@@ -74,6 +75,7 @@ async def test_waiters_get_a_lock_in_order_with_one_entry_per_handover(
         await first.__aenter__()
 
 
+@pytest.mark.slow
 @in_process
 @pytest.mark.setups(sqlite=True)
 async def test_a_semaphore_admits_as_many_as_it_has_permits(handle: Any, members: Members) -> None:
@@ -94,6 +96,7 @@ async def test_a_semaphore_admits_as_many_as_it_has_permits(handle: Any, members
     assert sorted(inside) == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.slow
 @pytest.mark.setups(sqlite=True)
 async def test_a_job_that_loses_its_lock_is_cancelled_and_restarted(handle: Any) -> None:
     table, tokens = handle._built_in_locks(), []
@@ -109,6 +112,7 @@ async def test_a_job_that_loses_its_lock_is_cancelled_and_restarted(handle: Any)
     assert tokens[0] < tokens[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("battery", [False, True], ids=["built-in", "battery"])
 async def test_a_waiter_takes_over_from_a_dead_holder_before_its_own_renewal(
     handle: Any, battery: bool
@@ -122,6 +126,7 @@ async def test_a_waiter_takes_over_from_a_dead_holder_before_its_own_renewal(
         assert held.token == 2
 
 
+@pytest.mark.slow
 async def test_expired_entries_are_gone_for_queries_and_watches(handle: Any) -> None:
     office = handle.machine
     settings, hits, locks = handle.part(office.settings), handle.part(office.hits), handle.part(office.locks)
@@ -144,6 +149,7 @@ async def test_expired_entries_are_gone_for_queries_and_watches(handle: Any) -> 
                 break
 
 
+@pytest.mark.slow
 @in_process
 async def test_a_watch_yields_each_different_result(handle: Any, members: Members) -> None:
     settings, hits = handle.part(handle.machine.settings), handle.part(handle.machine.hits)
@@ -381,6 +387,7 @@ async def test_a_ttl_below_the_latency_is_reported(members: Members) -> None:
         await replica.lock("door", ttl=1e-6, timeout=PATIENCE).__aenter__()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "attempt"), [(SystemExit, 2), (asyncio.CancelledError, 2), (KeyboardInterrupt, 1)]
 )
@@ -446,6 +453,7 @@ async def test_a_lost_lock_is_reported_immediately_and_released_after_the_block(
     await asyncio.to_thread(use)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("notice", [None, "on_lost", "check"])
 async def test_a_job_that_outlasts_an_outage_is_acknowledged_unless_its_handler_was_notified(
     members: Members, notice: str | None
@@ -482,6 +490,7 @@ async def test_a_held_lock_and_an_empty_queue_differ_from_an_outage(members: Mem
         assert raised.type is oarlock.RequestTimeout
 
 
+@pytest.mark.slow
 async def test_fail_fast_does_not_wait_during_an_outage_and_recovers(handle: Any, members: Members) -> None:
     hits = handle.within(LONG, fail_fast=True).part(handle.machine.hits)
     assert await hits.submit(Counter.add, "a") == 1
@@ -560,6 +569,7 @@ class Latest(Dict[str, int]):
         super().set(key, value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "keyed"), [(Named, True), (Latest, False)])
 @local_state
 async def test_a_subclass_keeps_its_topics_unless_it_overrides_a_method(

@@ -157,6 +157,7 @@ async def start_worker(members, way):
     return await asyncio.create_subprocess_exec(*arguments, stdout=subprocess.PIPE)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("way", "code", "finishes"),

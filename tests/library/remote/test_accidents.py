@@ -62,6 +62,7 @@ async def start(members, names="a"):
 # ---- Different clusters
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 async def test_members_that_were_all_recovered_are_refused_until_only_one_runs(members, driver):
     await start(members, "abc")

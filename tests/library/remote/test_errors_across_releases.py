@@ -49,6 +49,7 @@ def member_of(release: dict[str, str]) -> Iterator[str]:
                 process.kill()
 
 
+@pytest.mark.lengthy
 def test_every_exception_keeps_its_class_in_both_directions(older: dict[str, str]) -> None:
     written = run(older, "write")
     theirs, ours = msgspec.msgpack.decode(written, type=dict[str, Failure]), exception_samples.samples()
@@ -80,6 +81,7 @@ def test_exceptions_with_more_content_arrive_as_they_do_within_the_older_release
     assert invalid.startswith("CommandFailed: ValidationError: 1 validation error")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("older_side", ["client", "member"])
 def test_commands_that_are_refused_for_their_large_results_are_retried(
     older: dict[str, str], older_side: str

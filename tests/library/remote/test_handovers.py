@@ -76,6 +76,7 @@ async def leader_of(members: Members) -> str:
     return max(members.running, key=lambda name: members.running[name].is_leader)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("build", [None, "1"])
 @pytest.mark.parametrize("place", ["member", "remote"])
 async def test_transfers_make_no_call_pause(
@@ -93,6 +94,7 @@ async def test_transfers_make_no_call_pause(
     assert max(losses, default=0) < PAUSED_AT
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("place", ["remote", "member"])
 async def test_a_rolling_restart_counts_only_against_the_command_that_it_interrupts(
     members: Members, tmp_path: Path, losses: list[int], place: str

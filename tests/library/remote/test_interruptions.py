@@ -79,6 +79,7 @@ def client(request, oarlock_member, monkeypatch):
     insist(all_lanes_are_free)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 def test_an_interrupted_command_runs_at_most_once_and_before_the_next(client):
     hits = client.counter("hits")
@@ -102,6 +103,7 @@ def test_a_lane_that_cannot_connect_is_given_back(client, monkeypatch):
     assert len(client._client._access.link.pool._turns) <= 1  # A sweep takes one at a time.
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 def test_a_lock_is_released(client):
     def hold():
@@ -115,7 +117,7 @@ def test_a_lock_is_released(client):
     at_every_step(hold, is_free)
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_an_item_is_acknowledged_or_available_again(client):
     queue, began = client.queue("jobs", str), []
 

@@ -87,6 +87,7 @@ async def test_the_error_says_that_the_command_was_applied(members: Members) -> 
     assert await client.submit(Exporter.spend, "exports", 1) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "read",
     [
@@ -143,6 +144,7 @@ async def test_a_result_just_below_the_limit_is_encoded_once(
     assert sizes == [size]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "collection",
     [

@@ -23,6 +23,7 @@ def python(*arguments):
     return done.stdout
 
 
+@pytest.mark.lengthy
 @pytest.mark.processes
 def test_shared_clients_are_right_under_stress():
     assert "returned" in python("-m", "tests.library.remote.stress", "--seconds", "4")

@@ -63,6 +63,7 @@ class Streams(BuildsWorkload):
         self.terms.add(command.term)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 3, 4, 5])  # Each of these has a switch, a failover and a refusal.
 def test_a_callers_commands_keep_their_order_across_switches_failovers_and_refusals(seed: int) -> None:

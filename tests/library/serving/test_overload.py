@@ -50,6 +50,7 @@ def run(monkeypatch):
         yield lambda scenario: runner.run(with_member(scenario))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_session", [False, True])
 def test_a_burst_that_fits_into_its_timeout_is_applied_in_order(run, in_session):
     async def scenario(replica):
@@ -106,6 +107,7 @@ def test_a_session_stays_alive_while_its_commands_wait(run):
     run(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_session", [False, True])
 @pytest.mark.parametrize("factor", [2, 10])
 def test_the_excess_is_refused_unlogged_while_the_loop_runs_and_a_lock_is_kept(run, factor, in_session):
@@ -128,6 +130,7 @@ def test_the_excess_is_refused_unlogged_while_the_loop_runs_and_a_lock_is_kept(r
     run(scenario)
 
 
+@pytest.mark.slow
 def test_a_member_that_never_keeps_up_slows_only_an_overloaded_one_and_by_at_most_half(run):
     async def scenario(replica):
         overload, clock = replica._access.frontend.admission._overload, asyncio.get_running_loop().time
@@ -157,6 +160,7 @@ def test_a_member_does_not_wait_for_one_that_lags_no_more_than_itself(run):
     run(scenario)
 
 
+@pytest.mark.slow
 def test_a_session_does_not_send_the_calls_that_have_waited_behind_refused_ones(run):
     async def scenario(replica):
         session, sent = await replica.session(), []
@@ -173,6 +177,7 @@ def test_a_session_does_not_send_the_calls_that_have_waited_behind_refused_ones(
     run(scenario)
 
 
+@pytest.mark.slow
 def test_a_session_spares_an_overloaded_member_most_refusals_but_keeps_it_at_work(run):
     async def scenario(replica):
         session, calls, clock = await replica.session(), [], asyncio.get_running_loop().time

@@ -56,6 +56,7 @@ def run_workers(directory: Path, url: str, environments: list[dict[str, str]]) -
     return results
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_upgrade", [True, False], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("release", PEER_RELEASES)
 async def test_a_worker_joins_the_member_of_another_release(

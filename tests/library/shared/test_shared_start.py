@@ -244,6 +244,7 @@ async def test_sigterm_stops_a_member_cleanly_between_two_attempts(fleet, progra
     assert json.loads((directory / "LAST_USE").read_text())["closed"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("former", ["is reaped", "is a zombie", "ends later", "is the same process"])
 async def test_a_restart_that_corrects_only_an_environment_variable_gets_a_new_member(programs, former):
     wrong = corrected = programs("wrong")

@@ -99,6 +99,7 @@ def host(tmp_path: Path, has_build: bool) -> Iterator[Host]:
     asyncio.run(eventually(lambda: has_ended(tmp_path / "a")))
 
 
+@pytest.mark.sampled(1)
 def test_a_member_waits_for_the_worker_that_has_started_it(host: Host) -> None:
     old = host.paused_worker(0, "other", PATIENCE)
     new = host.paused_worker(1, "starter", PATIENCE)
@@ -110,6 +111,7 @@ def test_a_member_waits_for_the_worker_that_has_started_it(host: Host) -> None:
     assert host.member() == member
 
 
+@pytest.mark.sampled(1)
 def test_a_member_whose_starter_has_died_restarts_for_the_other_worker(host: Host) -> None:
     old = host.paused_worker(0, "other", 1.0)
     new = host.paused_worker(1, "starter", 1.0)

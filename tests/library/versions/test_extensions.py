@@ -50,6 +50,7 @@ async def test_the_first_lock_and_the_first_part_of_a_part_need_only_a_majority(
         await replica.part(replica.machine.branch.stock).submit(Dict.set, "k", 1, ttl=3600)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", ["token", "ttl", "enabled"])
 async def test_a_member_with_other_locks_or_ttls_is_repaired(members: Members, damage: str) -> None:

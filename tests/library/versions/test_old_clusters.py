@@ -66,6 +66,7 @@ async def check_backlog(cluster):
         assert len(set(ids)) == 5
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("kind", [LibraryCluster, ReadyCluster])
 async def test_three_stopped_members_of_0_3_have_their_data_at_the_newest_level(
     kind, tmp_path, tmp_path_factory
@@ -91,6 +92,7 @@ async def test_three_stopped_members_of_0_3_have_their_data_at_the_newest_level(
         assert not [name for name in MEMBERS if "differ" in cluster.log(name)]
 
 
+@pytest.mark.lengthy
 async def test_three_stopped_members_of_0_7_on_sqlite_serve_and_convert_by_themselves(
     tmp_path, tmp_path_factory
 ):
@@ -113,6 +115,7 @@ async def test_three_stopped_members_of_0_7_on_sqlite_serve_and_convert_by_thems
             assert (machine.get("halted", ""), machine.get("warnings", [])) == ("", []), name
 
 
+@pytest.mark.lengthy
 async def test_commands_fail_until_a_quorum_has_the_level_and_then_the_older_minority_halts(
     tmp_path, tmp_path_factory
 ):

@@ -136,6 +136,7 @@ def test_a_comment_in_a_file_of_oarlock_changes_no_checksum(run, tmp_path: Path)
     assert run(IDENTIFY, *KINDS) == run(IDENTIFY, *KINDS, **commented)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.peers
 @pytest.mark.parametrize("kind", ["Plain", "WithBatteries", "InTables"])
 def test_a_killed_member_of_0_11_starts_and_can_roll_back(kind: str, run, url, tmp_path_factory) -> None:
@@ -154,6 +155,7 @@ def test_a_killed_member_of_0_11_starts_although_its_build_covers_more_today(run
     assert run(program, url, "WithImport", PYTHONHASHSEED="2")[0] == "10"
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 def test_a_killed_member_of_0_10_starts(run, url, tmp_path_factory) -> None:
     run(ADD_AND_CRASH, url, "Plain", **environment_of(RELEASE_0_10, tmp_path_factory))

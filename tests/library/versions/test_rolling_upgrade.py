@@ -10,6 +10,7 @@ from tests.older_release import RELEASE_0_11, environment_of
 pytestmark = [pytest.mark.peers, pytest.mark.processes, pytest.mark.usefixtures("fork_programs")]
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("kind", [LibraryCluster, ReadyCluster])
 async def test_a_cluster_is_upgraded_under_load_and_rolls_back(kind, tmp_path, tmp_path_factory):
     old = environment_of(RELEASE_0_11, tmp_path_factory)

@@ -36,6 +36,7 @@ def eager(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Any]]:
     return json.loads(subprocess.run(program, env=environment, stdout=subprocess.PIPE, check=True).stdout)
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.parametrize("kind", MACHINES)
 def test_results_checksums_and_snapshots_are_those_of_an_eager_release(kind, eager, monkeypatch):
@@ -55,6 +56,7 @@ def test_results_checksums_and_snapshots_are_those_of_an_eager_release(kind, eag
     assert len(views) > 10 * len(SEEDS)
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.peers
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_iterators_copies_and_moved_batteries_behave_as_in_an_eager_release(script, eager):
@@ -66,6 +68,7 @@ def test_iterators_copies_and_moved_batteries_behave_as_in_an_eager_release(scri
         assert list(play(script, slow_down)) == eager[script], f"in steps of {step}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_timeline_is_a_sorted_list_of_few_short_runs(seed, monkeypatch):
     monkeypatch.setattr(timeline, "RUN_MAX", 16)

@@ -107,6 +107,7 @@ class Cache(Parts):
             add(key)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("part", "write"), [("pages", "pages.set"), ("hits", "hits.add")])
 def test_the_keys_of_a_part_expire_together(part, write):
@@ -165,6 +166,7 @@ def test_the_removal_keeps_up_with_any_load():
     assert not member.adapter.extensions.cleanup.pending
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("during_snapshot", [False, True])
 @pytest.mark.parametrize("part", ["pages", "hits", "seen", "log", "jobs"])
@@ -217,6 +219,7 @@ def test_a_batch_of_gets_does_not_update_all_items_whose_delays_ended_in_another
     assert briefly(lambda: member.apply(*[("queue_get", "jobs")] * 10)).token == 10
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("method", "left"), [("queue_retry_dead", MANY), ("queue_clear_dead", 0)])
 def test_dead_letters_are_retried_or_cleared_together(method, left):

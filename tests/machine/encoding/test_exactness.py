@@ -155,7 +155,7 @@ def compare(seed):
     return sum(gate.pass_exact(each) is not None for each in values)
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_random_values_have_the_same_outcome_with_and_without_the_pass():
     proven = [compare(seed_or(0) + number) for number in range(scaled(40, nightly=400))]
     assert 2 < sum(proven) / len(proven) < 10, "the pass has to prove some of the 12 values, but not all"
@@ -176,6 +176,7 @@ def test_the_random_values_reveal_a_pass_that(bug, monkeypatch):
         list(map(compare, range(60)))
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 def test_the_previous_release_agrees_on_checksums_log_and_snapshot_of_many_orders(
     tmp_path_factory,

@@ -40,6 +40,7 @@ def written(edit: Edit, machine: str = "annotated") -> bytes:
     return snapshot_of(Version(edit.before, machine).fill(*[edit.row] * 3).adapter)
 
 
+@pytest.mark.sampled(26)
 @pytest.mark.parametrize("name", KEPT)
 def test_a_stored_value_outlasts_the_edit_and_the_next_snapshot(name: str, machine: str) -> None:
     snapshot = written(edit := KEPT[name], machine)
@@ -49,6 +50,7 @@ def test_a_stored_value_outlasts_the_edit_and_the_next_snapshot(name: str, machi
         snapshot = snapshot_of(new.adapter)
 
 
+@pytest.mark.sampled(32)
 @pytest.mark.parametrize("name", REFUSED)
 def test_an_edit_that_cannot_keep_a_value_is_refused(name: str, machine: str) -> None:
     snapshot = written(edit := REFUSED[name], machine)
@@ -56,6 +58,7 @@ def test_an_edit_that_cannot_keep_a_value_is_refused(name: str, machine: str) ->
         Version(edit.after, machine).load(snapshot)
 
 
+@pytest.mark.sampled(42)
 @pytest.mark.parametrize("name", HARMLESS)
 def test_a_harmless_edit_loads_without_a_word(name: str, machine: str, caplog: Any) -> None:
     snapshot = written(edit := HARMLESS[name], machine)

@@ -147,6 +147,7 @@ def sums_of(adapter):
         return sums, capture.omissions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cls", "kind"), CASES)
 def test_a_restored_member_has_the_same_floats_and_checksums(cls, kind):
     original = member_with(cls, kind)

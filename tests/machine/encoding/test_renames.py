@@ -142,23 +142,27 @@ def check_both_ways(before: tuple[Any, Any], after: tuple[Any, Any], *, by_name:
         assert is_exact(machine, reader.machine)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_both_versions_agree(kind: str) -> None:
     check_both_ways(order(kind, "at"), order(kind, "when"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("kind", ["terse struct", "model", "typed dict"])
 def test_both_versions_agree_inside_other_values(kind: str, place: str) -> None:
     check_both_ways(PLACES[place](*order(kind, "at")), PLACES[place](*order(kind, "when")))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["dataclass", "model", "typed dict", "named tuple"])
 def test_both_versions_agree_inside_a_field_that_only_pydantic_knows(kind: str) -> None:
     before, after = in_model(*order(kind, "at")), in_model(*order(kind, "when"))
     check_both_ways(before, after, by_name=kind != "named tuple")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ARRAYS)
 def test_both_versions_of_an_array_agree(kind: str) -> None:
     check_both_ways(order(kind, "at"), order(kind, "when"), by_name=False)
@@ -179,6 +183,7 @@ def test_records_in_sets_and_keys_agree() -> None:
     check_both_ways(version("at"), version("when"))
 
 
+@pytest.mark.slow
 def test_only_the_renamed_alternative_of_a_model_s_union_is_renamed() -> None:
     def version(name: str) -> tuple[Any, Any]:
         cat, dog = model({"kind": Literal["cat"], "at": int}), model({"kind": Literal["dog"], name: int})
@@ -202,6 +207,7 @@ def test_a_field_stays_unset_and_a_computed_one_keeps_its_value() -> None:
     check_both_ways(version("at"), version("when"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["dataclass", "model", "typed dict"])
 def test_a_large_state_is_still_written_and_read_in_slices(kind: str, whole_loads: list[object]) -> None:  # noqa: F811
     old, new = members = [shop(cls) for cls, _ in (order(kind, "at"), order(kind, "when"))]

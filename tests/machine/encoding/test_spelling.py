@@ -47,6 +47,7 @@ def loaded(stored, annotation, **validators):
     return new.machine.hosts["first"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("streamed", [False, True])
 @pytest.mark.parametrize(
     ("stored", "annotation", "value"),

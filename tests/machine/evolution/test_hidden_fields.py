@@ -89,6 +89,7 @@ def placed(order: Any, **fields: Any) -> tuple[Any, bytes]:
     return shop, call
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ORDERS)
 def test_a_removed_field_is_refused_until_it_is_retired(case: str) -> None:
     order_of, gifts = ORDERS[case]

@@ -60,6 +60,7 @@ def zones(record: Any, *names: str) -> list[str]:
 HINTS = {"first": list[Box], "second": list[Box], "third": dict[str, Box], "last": deque[int], "at": datetime}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["retired", "caches"])
 @pytest.mark.parametrize("gone", HINTS)
 def test_an_attribute_that_leaves_the_state_does_not_change_the_others(gone: str, how: str) -> None:
@@ -128,6 +129,7 @@ def model(names: Any) -> Any:
 RECORDS = [typed_dict, data_class, struct, model]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("new", RECORDS)
 @pytest.mark.parametrize("old", RECORDS)
 def test_nested_fields_can_be_removed_and_reordered_in_any_kind_of_record(old: Any, new: Any) -> None:

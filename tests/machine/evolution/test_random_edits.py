@@ -88,6 +88,7 @@ def is_there(stored: Any, found: Any) -> bool:
     return bool(stored == found or str(stored) in (str(found), str(found).removesuffix(".0")))
 
 
+@pytest.mark.sampled(50)
 @pytest.mark.slow
 @pytest.mark.parametrize("number", range(300))
 def test_no_edit_loses_a_value_in_silence(number: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -172,6 +172,7 @@ PLACES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [2**53 + 1, -(2**53) - 1, 2**64 - 1])
 @pytest.mark.parametrize("place", PLACES)
 def test_an_integer_is_not_rounded_when_its_type_becomes_float(place: str, number: int) -> None:
@@ -183,6 +184,7 @@ def test_an_integer_is_not_rounded_when_its_type_becomes_float(place: str, numbe
     assert replay_is_refused(*before, hint) or place == "constrained model"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("new", "number"), [(float, 7), (float, 2**60), (float | int, 2**53 + 1)])
 @pytest.mark.parametrize("place", PLACES)
 def test_an_integer_that_the_new_type_holds_exactly_is_read(place: str, new: Any, number: int) -> None:

@@ -157,6 +157,7 @@ class Item(pydantic.BaseModel):
 """
 
 
+@pytest.mark.lengthy
 @pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.parametrize("end", ["stop", "crash"])

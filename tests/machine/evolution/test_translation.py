@@ -61,6 +61,7 @@ PLACES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 def test_an_enum_member_is_read_by_its_name(place: str) -> None:
     old, new = state("NEW DONE", enum.IntEnum), state("DRAFT NEW DONE", enum.IntEnum)
@@ -135,6 +136,7 @@ KINDS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [*product(KINDS, repeat=2)])
 def test_fields_keep_their_values_and_details_in_another_order_and_kind_of_record(old: str, new: str) -> None:
     first, second = state("NEW DONE"), state("DONE NEW")

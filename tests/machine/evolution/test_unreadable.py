@@ -107,6 +107,7 @@ def can_read(reader: Results, writer: Results, value: Any) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("written", VALUES, ids=str)
 def test_no_value_of_an_unreadable_type_can_be_decoded(written: Any) -> None:
     writer = results_of(written)

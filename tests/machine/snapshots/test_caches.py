@@ -82,6 +82,7 @@ class WrittenOrders(Orders):
         self.book = self.same = book
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("cls", [Orders, WrittenOrders])
 @pytest.mark.parametrize(

@@ -65,6 +65,7 @@ def with_command(body: str) -> Any:
     return scope["Changing"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "body"),
     [

@@ -194,6 +194,7 @@ SLICED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SLICED)
 def test_slices_have_the_bytes_and_the_checksums_of_one_piece(name: str, in_one_piece: list[Any]) -> None:
     annotation, make = SLICED[name]

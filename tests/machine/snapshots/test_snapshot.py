@@ -261,6 +261,7 @@ def test_the_stored_form_of_a_snapshot_never_changes() -> None:
     assert stored == [1, 7, [[1, 100, 7, 2, [[2, [0, b"\xc0"]]]]], {3: {"name": "a", "count": 1}}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_members_stay_equal_after_repeated_restores(seed: int) -> None:
     dice = random.Random(seed)

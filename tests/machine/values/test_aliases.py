@@ -53,6 +53,7 @@ def observe(source: str, values: list[str]) -> dict[str, Any]:
         return seen | {"state": repr(adapter.machine.items), "restored": outcome(restore)}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*Pydantic will not protect items")
 @pytest.mark.parametrize("seed", range(seed_or(0), seed_or(0) + scaled(4, nightly=40)))
@@ -82,6 +83,7 @@ TABLE = "type Table[V, K = str] = dict[K, V]\n"
 PRICES = "{'0042': Decimal('2.50')}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("declarations", "hint", "value"),
     [

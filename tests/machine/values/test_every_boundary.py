@@ -94,7 +94,7 @@ async def cross(seed, caller, part, box, sample):
         judge(seed, f"result of {target.__name__} for {caller}", sample, await outcome(call(target)))
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 async def test_named_values():
     with closing(PortReservation()) as ports:
         replica, url = member(Structures(), ports)
@@ -138,6 +138,7 @@ def attribute_holder(annotation, sample):
     return Holder
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("holder", [battery_holder, attribute_holder])
 def test_stored_values_and_their_snapshots(holder):
     for seed in SEEDS:

@@ -227,6 +227,7 @@ def test_a_result_without_an_annotation_is_exact(get, value, caplog):
     assert not caplog.records
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("get", READS + TAKES)
 @pytest.mark.parametrize(
     "collect",
@@ -241,6 +242,7 @@ def test_a_long_flat_result_is_exact_without_a_slow_comparison(get, collect, ite
     assert result is not value
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "collect", [set, lambda numbers: [*zip(numbers)], lambda numbers: {(each,): ("a",) for each in numbers}]

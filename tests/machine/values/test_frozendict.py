@@ -158,6 +158,7 @@ def in_state(annotation, value):
     return adapter
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_sliced", [False, True])
 @pytest.mark.parametrize(("annotation", "value"), STATES, ids=repr)
 def test_a_snapshot_keeps_the_class(annotation, value, is_sliced):

@@ -223,6 +223,7 @@ def restored(adapter, snapshot=None):
     return other
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("annotation", "value"),
     [

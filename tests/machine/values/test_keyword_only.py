@@ -75,6 +75,7 @@ def with_star(place: int, last: Any) -> MethodSignature:
     return MethodSignature(oarlock.command(scope["book"]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", [str | None, Guest | None, datetime | None])
 @pytest.mark.parametrize("place", range(4))
 def test_moving_the_star_changes_no_call_and_no_schema(place: int, last: Any) -> None:
@@ -219,6 +220,7 @@ async def test_a_timer_gets_the_time_by_keyword(members: Members) -> None:
     await until(lambda: replica.peek(Alarm.due) is None)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "is_deployed"), [(Seats, False), (Seats, True), (SqliteSeats, False)])
 def test_storm_draws_keyword_arguments(kind: Any, is_deployed: bool) -> None:

@@ -128,6 +128,7 @@ NESTINGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nesting", NESTINGS)
 @pytest.mark.parametrize("kind", ["model", "dataclass"])
 def test_a_new_field_is_left_out_inside_a_model(kind: str, nesting: str) -> None:

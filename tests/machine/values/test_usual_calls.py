@@ -161,6 +161,7 @@ def test_a_stamp_is_added_without_decoding_and_only_the_right_one_is_usual(stamp
         assert CALLS.decode(entry) is with_stamp(entry, 2) is None
 
 
+@pytest.mark.slow
 def test_exact_arguments_are_encoded_as_they_are_in_general():
     shortened = 0
     for seed in range(300):

@@ -35,6 +35,7 @@ async def test_messages_of_any_size_are_returned_intact(size: int) -> None:
         await channel.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connections", [1, 100])
 async def test_a_thousand_concurrent_calls(connections: int) -> None:
     waiting: list[tuple[Call, bytes]] = []

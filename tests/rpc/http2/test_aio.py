@@ -299,6 +299,7 @@ async def test_connection_above_the_limit_is_closed_at_once() -> None:
     await server.close(0)
 
 
+@pytest.mark.slow
 async def test_connections_are_freed_without_the_garbage_collector() -> None:
     """A server rarely runs the garbage collector, but health checks may connect every second for years."""
     server, host, port = await echo_server()

@@ -38,6 +38,7 @@ def victim() -> Iterator[tuple[int, int]]:
     process.stdout.close()
 
 
+@pytest.mark.sampled(9)
 @pytest.mark.processes
 @pytest.mark.parametrize("name", sorted(hostile.ATTACKS))
 async def test_server_survives(name: str, victim: tuple[int, int]) -> None:

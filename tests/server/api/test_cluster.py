@@ -110,6 +110,7 @@ def server_url(server: Server) -> str:
     return server.settings.listen_peer[0].url
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "urls",
     [
@@ -167,6 +168,7 @@ async def test_several_changes_happen_together_or_not_at_all(server: Server, cli
     assert server.replica.configuration.members[0].priority == 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "text"),
     [

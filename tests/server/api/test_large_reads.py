@@ -106,6 +106,7 @@ async def test_only_a_page_beyond_the_limit_of_grpc_is_shortened(
     assert refused.value.code is StatusCode.RESOURCE_EXHAUSTED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["Range", "RangeStream"])
 @pytest.mark.parametrize("keeps", [True, False])
 async def test_a_slow_reader_costs_little_memory_and_gets_the_state_that_it_asked_for(

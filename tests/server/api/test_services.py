@@ -61,6 +61,7 @@ async def test_an_incomplete_range_request_is_refused(channel: Channel, message:
     assert (await refusal(channel, "KV/Range", message))[0] is StatusCode.INTERNAL
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [b"k", b"k" * 127, b"k" * 128, b"k" * 300])
 @pytest.mark.parametrize(
     "options", [b"", b"\x38\x01", b"\x38\x00", b"\x18\x01", b"\x38\x01\x18\x01", b"\x38\x81\x00"]

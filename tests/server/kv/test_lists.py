@@ -49,6 +49,7 @@ def list_pages(kv: Feeder, keys: int, step: int = PAGE, in_thread: bool = False)
         yield
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [200, 2000])
 @pytest.mark.parametrize("in_thread", [False, True])
 @pytest.mark.parametrize("step", [PAGE, 3 * PAGE, PAGE - 5], ids=["all pages", "every third", "overlapping"])
@@ -146,6 +147,7 @@ def test_a_key_counts_whatever_its_version(kv: Feeder) -> None:
     assert kv.range(b"k", b"l", count_only=True).count == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_random_pages_agree_with_the_model(kv: Feeder, seed: int) -> None:
     random, model = Random(seed), Model()

@@ -84,6 +84,7 @@ def outcome(decode: Callable[[bytes], object], message: bytes) -> object:
         return DecodeError
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [b"", b"k", b"\x12" * 127, b"\x12" * 128], ids=len)
 def test_shortcuts_for_writes_agree_with_the_library(key: bytes) -> None:
     for size in (0, 1, *range(118, 131), 16_375, 16_383, 16_384):

@@ -50,6 +50,7 @@ def run(workload: str, seed: int = 1) -> Report:
     return Simulation(Plan(seed=seed, parameters=parameters, faults=FAULTS)).run()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", ["kv", "sessions"])
 def test_unbroken_code_passes(workload: str) -> None:
@@ -134,6 +135,7 @@ def finds_no_more_than_one_key(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Store, "get", lambda self, key: get(self, key) if key == b"k0" else None)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("workload", "broken", "says"),

@@ -48,6 +48,7 @@ def load(files: MemoryFiles) -> int:
 PARTS = sealed(written())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", PARTS, ids=lambda part: f"{part.path.name[-8:]}-{part.begin}")
 def test_every_flipped_bit_in_sealed_data_is_found(part: ChecksummedRange) -> None:
     chance = Random(str(part.begin))

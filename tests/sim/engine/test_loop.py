@@ -190,6 +190,7 @@ class Program:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.0, 0.0005, 0.25, 0.3, 0.7003, 1.3, 2.017])
 @pytest.mark.parametrize("paused", [False, True])
 def test_a_dead_process_runs_nothing_more_and_reports_nothing(seconds: float, paused: bool) -> None:

@@ -73,6 +73,7 @@ def test_a_leader_transfers_its_leadership_before_it_stops() -> None:
     assert lines.index(led[1]) < lines.index(stopped)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["kill", "power"])
 def test_a_process_may_be_killed_at_every_operation_of_its_start(kind: str) -> None:
     """Each run covers ten of the fuses 0 to 29."""
@@ -91,6 +92,7 @@ def test_a_process_may_be_killed_at_every_operation_of_its_start(kind: str) -> N
     assert cut >= set(range(20)), "a start has fewer operations after a kill than after a power cut"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("kind", "sign"),
     [("rot", "rots at offset"), ("lose_data", "loses everything"), ("old_copy", "is rolled back")],

@@ -59,6 +59,7 @@ def changes(request: pytest.FixtureRequest) -> list[str]:
     return run(("change",), seed=request.param)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 def test_membership_is_changed_in_many_ways_and_within_bounds(changes: list[str]) -> None:
     done = "\n".join(asked(changes, ": done"))

@@ -39,6 +39,7 @@ def test_figure_9_9_the_wan_is_within_five_per_cent_of_the_published_means(serie
     assert summary.measures()["median"] == pytest.approx(series.expected["median"], rel=0.05)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("series", of("9.8b"), ids=name)
 def test_figure_9_8b_the_lan_is_within_five_per_cent_of_the_published_means(series: Series) -> None:
     summary = played(series, 500)

@@ -15,6 +15,7 @@ def played() -> dict[str, tuple[Figure, list[MeasuredSeries]]]:
     return {figure.number: (figure, series) for figure, series in play(list(FIGURES.values()), runs=5)}
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("number", FIGURES)
 def test_a_plot_is_well_formed_small_and_always_the_same(
@@ -30,6 +31,7 @@ def test_a_plot_is_well_formed_small_and_always_the_same(
     assert len(dots) >= 3 * 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", FIGURES)
 def test_a_table_has_three_lines_for_each_series(
     played: dict[str, tuple[Figure, list[MeasuredSeries]]], number: str

@@ -117,6 +117,7 @@ def load() -> Iterator[Any]:
         del sys.modules[name]
 
 
+@pytest.mark.sampled(7)
 @pytest.mark.slow
 @pytest.mark.parametrize("forwards", [False, True])
 @pytest.mark.parametrize("name", EDITS)

@@ -240,6 +240,7 @@ def test_a_class_made_inside_a_function_is_tested_without_fresh_processes() -> N
         storm(Local, seeds=[5], fresh_processes=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [

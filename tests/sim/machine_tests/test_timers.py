@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 BRIEFLY: dict[str, Any] = {"seeds": [1], "members": 3, "seconds": 1.5, "fresh_processes": False}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_deployed", [False, True])
 @pytest.mark.parametrize("kind", [Leases, SqliteLeases])
 def test_a_deadline_in_an_hour_fires_and_not_early(kind: Any, is_deployed: bool) -> None:
@@ -76,6 +77,7 @@ class Naive(Hourly):
         return self.due and self.due.replace(tzinfo=None)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("kind", "message"), [(Raises, r"the timer expire\(.*typo"), (Naive, "a datetime with a time zone")]
 )

@@ -138,6 +138,7 @@ TYPES: list[Any] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("annotation", TYPES, ids=str)
 def test_a_random_value_passes_a_commands_type_check(annotation: Any) -> None:
     def take(self: Any, value: Any) -> None: ...

@@ -85,7 +85,7 @@ def test_a_planted_bug_is_found(name: str, find_seed: FindSeed) -> None:
         find_seed(range(1, 31), reveals)
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_every_kind_of_operation_completes_before_and_after_a_restore(monkeypatch) -> None:
     completed, perform = set(), Consumers.perform
 

@@ -46,6 +46,7 @@ def test_seeds_draw_every_divergence_on_leaders_and_followers() -> None:
     }
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("on_leader", [False, True])
 def test_every_divergence_is_repaired_and_counted(on_leader: bool) -> None:
@@ -67,7 +68,7 @@ def test_a_ready_member_is_repaired_under_faults_reproducibly() -> None:
     assert report == again
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_a_damaged_leader_is_restarted_if_a_replacement_waits_for_its_snapshot(
     monkeypatch: pytest.MonkeyPatch, find_seed: FindSeed
 ) -> None:
@@ -89,7 +90,7 @@ def test_a_damaged_leader_is_restarted_if_a_replacement_waits_for_its_snapshot(
     assert not failure_of(replace(plan, seed=seed))
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_a_halted_leader_is_restarted_if_the_only_other_voter_waits_for_its_snapshot() -> None:
     (plan,) = plans_of([14300174])
     assert plan.divergences

@@ -56,6 +56,7 @@ def test_all_kinds_of_requests_are_made(run: PassedRun) -> None:
     assert any(call.result.get("prev") for call in run.calls if call.name == "put" and call.result)
 
 
+@pytest.mark.slow
 def test_a_lost_write_is_noticed(run: PassedRun) -> None:
     last = run.answered("get", lambda call: call.result["kv"] is not None)
     last.result = {**last.result, "kv": None}

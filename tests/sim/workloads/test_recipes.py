@@ -66,7 +66,7 @@ def test_seeds_draw_every_procedure_and_restore_one_backup_twice(workload: str) 
     assert any(plan.procedures.count("restore_all") > 1 for plan in plans)
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 @pytest.mark.parametrize("workload", ["recipes", "named"])
 def test_clients_outlast_all_procedures_which_are_counted_and_reproducible(workload: str) -> None:
     plan = replace(

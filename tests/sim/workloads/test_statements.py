@@ -58,7 +58,7 @@ def test_one_seed_in_32_runs_random_commands() -> None:
     assert {draw(seed).parameters.workload for seed in range(28, 320, 32)} == {"statements"}
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_a_run_with_reruns_fragments_and_upgrades_is_reproducible(find_seed: FindSeed) -> None:
     reports: dict[int, Report] = {}
 
@@ -94,6 +94,7 @@ def test_a_database_without_its_automatic_build_is_caught(find_seed: FindSeed) -
         find_seed(range(60), reveals)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("builds", ["none", "automatic"])
 def test_an_old_cluster_begins_to_log_statements(builds: Builds) -> None:

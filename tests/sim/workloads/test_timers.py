@@ -30,6 +30,7 @@ def run_slow_timer(seed: int) -> Report:
         return Simulation(replace(plan, parameters=parameters), workload=SlowTimerWorkload()).run()
 
 
+@pytest.mark.lengthy
 def test_each_alarm_rings_and_a_run_is_reproducible() -> None:
     reports = [run(seed, YEAR) for seed in (4, 4)]
     assert reports[0].failure is None
@@ -54,6 +55,7 @@ def test_a_planted_bug_is_found(function: object, old: str, new: str, failure: s
         assert any(failure in (run(seed).failure or "") for seed in (4, 2, 5))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("clock_error", "failure"), [(YEAR, "was early"), (-YEAR, "not answered")])
 def test_a_member_that_goes_by_its_wrong_clock_is_found(clock_error: float, failure: str) -> None:
     with broken(Mutation("timer", "", TimeOfDay._corrected, "else low", "else own")):

@@ -45,7 +45,7 @@ def test_a_planted_bug_is_found(name: str) -> None:
         assert failure in next((each.failure for each in reports if each.failure), "")
 
 
-@pytest.mark.slow
+@pytest.mark.lengthy
 def test_the_clients_complete_every_kind_of_operation_before_and_after_a_restore(monkeypatch) -> None:
     completed, perform = set(), Transfers.perform
 

@@ -149,6 +149,7 @@ def a_batch(chance: random.Random) -> list[Any]:
     ]
 
 
+@pytest.mark.sampled(20)
 @pytest.mark.slow
 @pytest.mark.parametrize("large", [2, 20_000])
 @pytest.mark.parametrize("seed", range(20))
@@ -248,6 +249,7 @@ async def until_caught_up(hub: WatchHub, client: Client) -> None:
             await asyncio.sleep(0)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("synced", [True, False])
 async def test_a_large_revision_is_prepared_in_steps_and_sent_whole(
@@ -291,6 +293,7 @@ async def test_a_compaction_during_a_large_revision_cancels_only_unsynced_watche
     assert len(watcher.heard) == MANY + 1
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("one_revision", [True, False])
 async def test_a_compaction_during_a_delivery_in_steps_ends_a_watch_of_previous_pairs(
