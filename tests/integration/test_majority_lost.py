@@ -12,7 +12,7 @@ import pytest
 from oarlock.client import Client
 from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.integration.conftest import UNSYNCED
-from tests.integration.traffic import agreed_hash
+from tests.integration.traffic import agreed_hash, leader_of
 from tests.polling import PATIENCE, comes_true
 from tests.test_docs import ROOT, blocks
 
@@ -53,7 +53,9 @@ async def votes(member: MemberProcess, survivor: MemberProcess) -> None:
 @pytest.mark.lengthy
 async def test_a_member_continues_alone_with_all_its_data_and_gets_new_members(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path, flags=(*UNSYNCED, "--snapshot-count", "20")) as cluster:
-        first, second, last = cluster.members
+        # As the leader, the second member could append an entry that the last one lacks, and would keep it.
+        last = await leader_of(cluster.members)
+        first, second = (each for each in cluster.members if each is not last)
         async with Client(cluster.endpoints, timeout=PATIENCE) as client:
             for number in range(50):
                 await client.put(f"k{number}", "acknowledged")
@@ -67,7 +69,7 @@ async def test_a_member_continues_alone_with_all_its_data_and_gets_new_members(t
         last.kill()
         refused = run(RECOVER, last, first)
         assert refused.returncode == 2
-        assert f"m2 at {second.peer_url} is still reachable" in refused.stderr
+        assert f"{second.name} at {second.peer_url} is still reachable" in refused.stderr
         second.kill()
         shutil.rmtree(tmp_path / first.name)  # lost; the data of the second member turn up again later
 
