@@ -11,7 +11,7 @@ from datetime import date, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import chain
-from types import GenericAlias
+from types import GenericAlias, NoneType
 from typing import Any, Never, Union, cast, get_args, get_origin
 from uuid import UUID
 
@@ -19,27 +19,29 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.errors import UsageError
+from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.machine.encoding.atoms import ATOMS, atoms_in
-from oarlock.machine.encoding.bounded_encoding import encode_within
+from oarlock.machine.encoding.bounded_encoding import bounded, encode_within
 from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.details import Details, with_details
 from oarlock.machine.encoding.exactness import Exactness
-from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.model_types import dump_exact, load_exact
+from oarlock.machine.encoding.pydantic_models import encode_value, fields_of
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.round_trip import comparison_for, may_lose_zones, with_zones
 from oarlock.machine.encoding.rows import Row, plain_class, plain_row
 from oarlock.machine.encoding.tags import TAG, VALUE
-from oarlock.machine.encoding.type_tree import Kind, tree_of
+from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 from oarlock.machine.encoding.unordered_checksum import unordered
 from oarlock.machine.evolution.placement import placed
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.fingerprints import WithRenames
-from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Passed, Rejected, reason
+from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Passed, Rejected, reason
 
 _WITH_DETAILS = b"\xc1"
 """A byte that MessagePack never uses. It precedes a result that has details."""
 _decode_detailed = msgpack_decoder(tuple[msgspec.Raw, Details]).decode
+_encode_fields_within = bounded(fields_of)
 _COLLECTIONS = (list, set, dict)
 _SCALARS = ATOMS | {Decimal, UUID, date, timedelta}
 _LONG = 1000
@@ -87,6 +89,8 @@ class Results:
         self.has_untyped_items = any(each.kind is Kind.UNTYPED for each in (tree, *tree.inner))
         self.immutable = atoms_in(annotation)
         self._flat = _flat_exactness(annotation)
+        self._model = _sole_model(tree) if self.gate.is_needed and not self._codec.is_extended else None
+        """The class of the result, if that is one Pydantic model, for which there are shortcuts."""
         self._compare_zones = comparison_for(annotation)
         self._decode_plain: Callable[[bytes], Any] = self._codec.decode_untagged
         if self._codec.tree.records:  # Only these have validators, which may have to be overruled.
@@ -96,9 +100,12 @@ class Results:
         """Copy a result for a caller in this process. Raises `UsageError` if it cannot arrive exactly."""
         if type(result) in self.immutable:
             return result
-        if self._is_table(result) or (self._flat is not None and _is_long_and_flat(result, self._flat)):
+        if type(result) is self._model:
+            if (model := self._copy_exact_model(result)) is not None:
+                return model
+        elif self._is_table(result) or (self._flat is not None and _is_long_and_flat(result, self._flat)):
             return _shallow_copy(result)
-        if passed := self.gate.pass_exact(result):
+        elif passed := self.gate.pass_exact(result):
             return passed.received
         encoded = self.encode(result)
         try:
@@ -108,6 +115,17 @@ class Results:
         if self._from_tables and passed is not None and passed.details is not None:
             return self.decode(_joined(*self._parts(result, encoded, passed)))
         return self.decode(encoded) if passed is None else passed.received
+
+    def _copy_exact_model(self, model: Any) -> Any:
+        """Return what `Gate.pass_exact` would receive, or None. Decoding the fields would not change them."""
+        if (proof := self.gate.exactness.prove(model)) is None:
+            return None
+        try:
+            encode_value(fields := dump_exact(model))  # It refuses what no other process could get.
+            received = load_exact(type(model), fields)
+        except (*ENCODE_ERRORS, *DECODE_ERRORS):
+            return None
+        return received if proof.details is None else with_details(received, proof.details)
 
     def encode_for(self, shape: int, result: Any, plain: bytes = b"", *, is_query: bool = False) -> bytes:
         """Encode a result for a caller in another process. Raises `UsageError`.
@@ -124,6 +142,8 @@ class Results:
         except Rejected as error:
             encoded, details = self._with_zones(result, plain), Details(refusal=str(error))
         else:
+            if passed.is_exact and passed.details is None and passed.encoded is plain:
+                return plain
             encoded, details = self._parts(result, plain, passed)
         if shape and details != Details():
             return _joined(encoded, details)
@@ -222,6 +242,8 @@ class Results:
     def encode_within(self, result: Any, limit: int) -> bytes | None:
         """Like `encode`, but stop and return None once the encoding exceeds a limit in bytes."""
         try:
+            if type(result) is self._model:  # It is read once, so attempts with small buffers waste little.
+                return _encode_fields_within(fields_of(result), limit)
             return encode_within(self._codec.tagged(result) if self._codec.is_extended else result, limit)
         except MemoryError:
             raise
@@ -261,6 +283,13 @@ class Results:
 
     def _text(self, error: Exception) -> str:
         return f"{self._qualname} ran, but its result cannot be returned: {reason(error)}"
+
+
+def _sole_model(tree: Tree) -> type | None:
+    """Return the class of a type that is a Pydantic model, or the union of one and None."""
+    choices = tree.inner if tree.kind is Kind.CHOICE else [tree]
+    others = [each for each in choices if each.cls is not NoneType]
+    return others[0].cls if len(others) == 1 and others[0].is_model else None
 
 
 def _flat_exactness(annotation: Any) -> Exactness | None:
