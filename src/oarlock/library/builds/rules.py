@@ -220,12 +220,21 @@ def _sound(reports: Reports) -> Reports:
 
 def is_too_old(report: Report, reports: Reports) -> bool:
     """Whether the cluster has gone past the version of a member's class."""
-    return 0 < report.code_version < max(each.version for each in reports.values())
+    return _is_before(report, _latest_version(reports))
+
+
+def _is_before(report: Report, version: int) -> bool:
+    return 0 < report.code_version < version
+
+
+def _latest_version(reports: Reports) -> int:
+    return max([each.version for each in reports.values()], default=0)
 
 
 def unfit(reports: Reports) -> Reports:
     """Return the members whose build cannot work with the state. They vote and forward, but nothing else."""
-    return {member: each for member, each in reports.items() if each.failure or is_too_old(each, reports)}
+    latest = _latest_version(reports)
+    return {member: each for member, each in reports.items() if each.failure or _is_before(each, latest)}
 
 
 def _fit(reports: Reports) -> Reports:
@@ -272,6 +281,8 @@ def wanted_build(configuration: Configuration, reports: Reports) -> Build | None
     if len(builds) == 1 and is_quorum(configuration, unfit(reports)):
         return builds[0]  # No other can work, so a deployment that waits for each member's health can go on.
     named = [each for each in builds if is_quorum(configuration, _supporters(each, reports))]
+    if len(named) == 1:
+        return named[0]
     return max(named, key=lambda each: (has_majority(each), tenure.allows(each), each), default=None)
 
 
@@ -285,6 +296,9 @@ def _may_be_wanted(configuration: Configuration, build: Build, reports: Reports)
 
 def successor(configuration: Configuration, tenure: Tenure, reports: Reports) -> Build | None:
     """Return the build that is due to replace the one in force, if any."""
+    known = [build for each in reports.values() for build in (each.identity, each.wants) if build is not None]
+    if all(map(tenure.names, known)):
+        return None  # Every member asks this several times a second, even if no deployment is under way.
     own_view, reliable = wanted_build(configuration, reports), _reliable(reports)
     views = [own_view] if own_view else [each.wants for each in reports.values() if each.wants]
     others = [each for each in views if not tenure.names(each) and _with_build(reliable, each)]
@@ -353,6 +367,8 @@ def _has_majority(configuration: Configuration, reports: Reports) -> bool:
 
 def _automatic_voters(configuration: Configuration, reports: Reports) -> Reports:
     """Return the reports of the voters if all are up with automatic builds, and otherwise none."""
+    if not any(each.build == AUTOMATIC for each in reports.values()):
+        return {}
     reliable = _reliable(reports)
     voters = {member: reliable[member] for member in configuration.voters if member in reliable}
     are_all_up = len(voters) == len(configuration.voters) and not configuration.outgoing
@@ -450,8 +466,8 @@ def next_tenure(configuration: Configuration, tenure: Tenure, reports: Reports) 
 
 def _is_candidate(configuration: Configuration, own: Report, reports: Reports) -> bool:
     """Whether commands are paused so that a member's build can take over."""
-    due = successor(configuration, own.tenure, reports)
-    return own.tenure.is_paused and due == own.identity and own in _reliable(reports).values()
+    is_due = own.tenure.is_paused and successor(configuration, own.tenure, reports) == own.identity
+    return is_due and own in _reliable(reports).values()
 
 
 def proposal(
@@ -504,6 +520,8 @@ def _rehearses_first(own: Report, reports: Reports) -> bool:
 
     A healthy member goes first, because an orchestrator restarts the others, which then forget a failure.
     """
+    if not _may_migrate(own):
+        return False
     if any(each.is_rehearsing and _has_same_upgrades(each, own) for each in reports.values()):
         return False
     able = {member: each for member, each in _reliable(reports).items() if _has_turn(each, own.tenure)}
