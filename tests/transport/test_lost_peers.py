@@ -89,11 +89,14 @@ def endless_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.processes
 async def test_a_killed_process_is_reported_lost_at_once_and_only_once(endless_back_off: None) -> None:
     async with one_with_calls() as (one, lost), peer_process(one) as peer:
+        assert one.has_connection(2)
         peer.process.kill()
         assert await lost.wait_for(1) == [2]
         await asyncio.sleep(0.3)
         assert lost.values == [2]
         assert not one.peer_status()[2].connected
+        assert not one.has_connection(2)
+        assert not one.has_connection(99)
 
 
 @pytest.mark.processes

@@ -244,7 +244,7 @@ class Transport(Protocol):
 
     A transport over slow links may also have a list `progress_observers`, and call these with a peer's ID
     while a message from that peer is arriving: see `oarlock.raft.backlog`. One that can tell a paused process
-    from a dead one may have a method `probe`, like `TcpTransport`.
+    from a dead one may have a method `probe`, like `TcpTransport`. Its `has_connection` is optional, too.
     """
 
     connection_observers: list[Callable[[NodeId, bool, str], None]]

@@ -912,6 +912,8 @@ class Runtime(metaclass=Slotted):
 
     def is_connected(self, member: NodeId) -> bool:
         """Return whether there is a connection to another member."""
+        if (has_connection := getattr(self._transport, "has_connection", None)) is not None:
+            return bool(has_connection(member))
         status = self._transport.peer_status().get(member)
         return status is not None and status.connected
 

@@ -137,6 +137,10 @@ class Link:
         return self._connection is not None or self._connecting
 
     @property
+    def is_connected(self) -> bool:
+        return self._connection is not None
+
+    @property
     def has_backlog(self) -> bool:
         """Whether a message that is sent now would be late, because it would wait behind others."""
         return self._connection is not None and self._connection.has_backlog
@@ -151,7 +155,7 @@ class Link:
     def status(self) -> PeerStatus:
         connection = self._connection
         return PeerStatus(
-            connection is not None,
+            self.is_connected,
             str(self._address or next(iter(self._addresses), "")),
             self._last_error,
             self._dropped,

@@ -148,6 +148,10 @@ class TcpTransport(BaseTransport[Address]):
         """Return the status of the connection to each peer, by ID."""
         return {node_id: self._status(node_id) for node_id in sorted(self._links)}
 
+    def has_connection(self, peer: NodeId) -> bool:
+        """Return a peer's `PeerStatus.connected`, without the cost of building every peer's status."""
+        return peer in self._links and self._links[peer].is_connected
+
     def _status(self, node_id: NodeId) -> PeerStatus:
         status = self._links[node_id].status._replace(
             received_bytes=self._inbound.received[node_id], receive_failures=self._inbound.failures[node_id]
