@@ -15,6 +15,7 @@ from oarlock.library.remote.channel import Channel
 from oarlock.library.shared.messages import decode_response
 
 _READ_BYTES = 1 << 16
+_SEND_FLAGS = getattr(_socket, "MSG_NOSIGNAL", 0)
 
 
 class _Transport(asyncio.Transport):
@@ -30,10 +31,12 @@ class _Transport(asyncio.Transport):
         return self._socket.fileno() < 0
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        with suppress(OSError):
-            if self._socket.send(data, getattr(_socket, "MSG_NOSIGNAL", 0)) == len(data):
-                return
-        self._channel.abort()
+        try:
+            is_sent = self._socket.send(data, _SEND_FLAGS) == len(data)
+        except OSError:
+            is_sent = False
+        if not is_sent:
+            self._channel.abort()
 
     def abort(self) -> None:
         if not self.is_closing():

@@ -53,7 +53,7 @@ class SharedService(Service):
 
     def __init__(self, access: LocalAccess, greeting: Hello, files: dict[bytes, int]) -> None:
         super().__init__(access.frontend)
-        self._access = access
+        self._access, self._removed = access, access.removed
         self._greeting = greeting
         self._files, self._build = files, greeting.build_with(files)
         self._listeners = MemberListeners(
@@ -188,7 +188,7 @@ class SharedService(Service):
         return encode(batch)
 
     def should_report(self, error: BaseException) -> bool:
-        return not (isinstance(error, Stopped) and self._exiting) or self._access.removed.done()
+        return not (isinstance(error, Stopped) and self._exiting) or self._removed.done()
 
     def before_responses(self) -> None:
         if self._view_sources() != self._checked_sources:
@@ -246,7 +246,7 @@ class SharedService(Service):
             raft.configuration,
             raft.committed_configuration,
             runtime.is_cut_off,
-            self._access.removed.done(),
+            self._removed.done(),
             self._epoch,
         )
 
@@ -257,7 +257,7 @@ class SharedService(Service):
         if (
             update is None
             or (update.view, update.epoch) != (access.view(), self._epoch)
-            or access.removed.done() != bool(update.removed)
+            or self._removed.done() != bool(update.removed)
         ):
             return self._send_update(self.connections)
         return update
@@ -271,7 +271,7 @@ class SharedService(Service):
 
     def _send_update(self, connections: Iterable[Connection]) -> StatusUpdate:
         view = cast(ClusterView, self._access.view())  # the member has started
-        removed = self._access.removed.result() if self._access.removed.done() else ""
+        removed = self._removed.result() if self._removed.done() else ""
         update = StatusUpdate(
             view,
             self._access.status(0.0),

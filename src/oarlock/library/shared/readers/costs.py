@@ -34,7 +34,7 @@ class Stopwatch:
     def _run(self, name: str, run: Callable[..., Draft], in_slices: bool = True) -> Draft:
         began, has_ended = thread_time(), False
         try:
-            draft = run(in_slices=in_slices)
+            draft = run(in_slices)
         except Exception:
             has_ended = True
             raise
