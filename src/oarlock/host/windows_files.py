@@ -169,7 +169,10 @@ def ftruncate(fd: int, size: int) -> None:
 
 
 def sync(fd: int) -> None:
-    """Like `os.fsync`, which would report each failure as a bad descriptor. The file has to be writable."""
+    """Flush a file to disk. It has to be open for writing.
+
+    `os.fsync` does the same, but reports every failure as a bad descriptor, which hides the cause.
+    """
     if not _flush_file_buffers(msvcrt.get_osfhandle(fd)):
         raise _last_error()
 

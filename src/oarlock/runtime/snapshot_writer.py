@@ -365,9 +365,10 @@ class SnapshotWriter:
     # ---- Writing
 
     def take(self) -> None:
-        """Write a snapshot of the applied state, with the leader's permission or for a follower.
+        """Write a snapshot of the applied state.
 
-        The permission that `_request_if_due` asks for arrives as `Ready.take_snapshot`, in `Applier`.
+        `Applier` calls this when `Ready.take_snapshot` is set. Either the leader has granted the permission
+        that `_request_if_due` asked for, or a follower needs a snapshot and this member has none to offer.
         """
         self._permitted.set()
         if self._closed or self._writing is not None:

@@ -20,9 +20,9 @@ from oarlock.sqlite.written_tables import WrittenTables
 _detached_from: WeakKeyDictionary[Session, WeakSet[InstanceState[Any]]] = WeakKeyDictionary()
 """The objects that were still alive when their session was closed at the end of a call."""
 _detached: WeakSet[InstanceState[Any]] = WeakSet()
-"""The same objects for all sessions."""
+"""All objects in `_detached_from`, whichever session they came from."""
 _edited_by: WeakKeyDictionary[RunningCommand, set[InstanceState[Any]]] = WeakKeyDictionary()
-"""Those of them that a command has edited since its last commit."""
+"""The detached objects that each running command has edited since its last commit."""
 
 
 def note_detaching(session: Session) -> None:

@@ -138,7 +138,10 @@ class Sequencer:
 
     @property
     def running_command(self) -> tuple[bytes, NodeId] | None:
-        """The command that is running and still wanted, with its tag, and the member that has sent it."""
+        """The running command, including its tag, and the member that has sent it.
+
+        This is None if no command is running, or if the executor has been told to stop it.
+        """
         current = self.executor.current
         return None if current is None or self.executor.should_stop else self._held[current.place]
 

@@ -417,7 +417,7 @@ class Admission:
         return True
 
     def reject(self, error: Exception) -> None:
-        """Fail the commands that wait for `is_open`."""
+        """Fail the commands that are held back because this member may not propose any yet."""
         for line in [each.copy() for each in self._lines.values() if each[0].obstacle == _CLOSED]:
             for ticket in line:
                 self._leave(ticket, error)

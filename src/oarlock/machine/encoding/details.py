@@ -61,13 +61,19 @@ class Details(msgspec.Struct, omit_defaults=True):
     key: str = ""
     """The name under which the value is stored, if it is a field that is stored under another name."""
     tagged: bytes = b""
-    """Of a whole result: its encoding with tags, which replaces the one without."""
+    """The result's encoding with tags, which the reader decodes instead of the plain one.
+
+    This field and the next two are only set for a whole result, and not for the values inside it.
+    """
     verbatim: bool = False
-    """Of a whole result: whether its fields must keep their values, whatever `__post_init__` does."""
+    """Whether the result's fields must keep their values, whatever `__post_init__` does."""
     refusal: str = ""
-    """Of a whole result: how it would change, so that the caller must not take it."""
+    """How the result would change on its way to the caller. If this is set, the caller gets an error."""
     place: int = 0
-    """Of a renamed field in an array: its number, from 1, for a reader that does not know its new name."""
+    """The position of a renamed field, counted from 1, if its record is stored as an array.
+
+    A reader that only knows the field's old name finds it by this position.
+    """
     cls: str = ""
     """The class of a scalar in a state, if decoding changes it: see `scalar_classes`."""
     classes: dict[str, str] | None = None

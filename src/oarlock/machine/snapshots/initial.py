@@ -33,19 +33,22 @@ _COPIED_MAX = 10_000
 
 
 class InitialState:
-    """The state that a state machine has before its first command.
+    """Keeps a copy of a state machine as it was before its first command.
 
     Args:
-        constants: The attributes that are neither stored nor caches.
-        doubtful: Those constants that commands could change after all. They are never copied.
-        facilities: The loggers and the like in the constants. They are treated like a cache's connections.
-        copied: Whether a copy is needed. A plain battery has nothing to verify or to reset.
+        constants: The names of the attributes that are neither stored in snapshots nor declared as caches.
+        doubtful: The names of the constants that a command might change nevertheless. They are never copied.
+        facilities: The loggers and similar objects inside the constants. They belong to this process, so the
+            copy shares them with the original, as it does a connection inside a cache.
+        copied: Whether to make the copy. A plain battery needs none, as it has nothing to verify or to reset.
 
     Attributes:
         copy: A copy of the state machine, which nothing may change. It shares what cannot be copied.
-        has_twins: Whether the state machine holds no resource other than its caches.
-        resources: The attributes that hold such resources.
-        problem: Why the attributes could not be examined or copied, or "". Only plain caches are then reset.
+        has_twins: Whether twins can be made. They cannot if an attribute other than a cache holds a resource,
+            such as a client, or an object that cannot be copied.
+        resources: The names of the attributes that hold such resources.
+        problem: Why the attributes could not be examined or copied, or "" if they could. After a problem, a
+            restore only resets the plain caches.
     """
 
     def __init__(

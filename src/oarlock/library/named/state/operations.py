@@ -9,7 +9,8 @@ from oarlock.machine.topics import TopicsOf, topics
 Rehearsal = Callable[..., object]
 """Gets a `Draft` and all arguments of a call, and raises whatever the call would raise.
 
-It returns the call's result if that can be large or is used as a condition, and otherwise anything.
+If the call's result can be large, or is used as a condition, the rehearsal has to return that result.
+Otherwise, its return value does not matter.
 """
 _REHEARSAL = "__oarlock_rehearsal__"
 

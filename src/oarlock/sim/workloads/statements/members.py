@@ -63,7 +63,10 @@ class LedgerMember(BuildMember):
         self.keeper = self._backend.keeper
 
     def prepare_close(self) -> None:
-        """Stop as a member with a data directory does, which the components lack here."""
+        """Prepare to stop like a real member, which writes a last snapshot.
+
+        The components would skip that snapshot, because a simulated member has no data directory.
+        """
         if self.runtime is not None:
             self.runtime.set_snapshot_at_close(True)
             self.components.safeguards.snapshots.prepare_close()
