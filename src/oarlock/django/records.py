@@ -4,6 +4,7 @@ These are stored formats, so a field keeps its name, and a new field needs a def
 1970. Arguments and return values are JSON.
 """
 
+import io
 import json
 import traceback
 from typing import Literal, Self
@@ -14,10 +15,10 @@ from msgspec.structs import replace
 from oarlock.batteries import Full
 from oarlock.django.framework import normalize_json
 from oarlock.errors import UsageError
-from oarlock.machine.values.sizes import is_far_beyond
 
 JSON_BYTES_MAX = 1_000_000
 """Limit on a task's arguments, and on its return value. A record with both has to fit into one command."""
+_ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 _TRACEBACK_CHARACTERS_MAX = 16_000
 """A longer traceback loses its middle, because its ends say where the task has failed, and why."""
 
@@ -89,11 +90,12 @@ def without_result(record: Record) -> Record:
 
 def to_json(value: object, what: str) -> str:
     """Encode what the framework accepts as an argument or a return value."""
-    # A value that repeats one object could fill the memory. JSON can be less than half of MessagePack's size.
-    if is_far_beyond(value, 2 * JSON_BYTES_MAX, may_shrink=False):
-        raise _too_large(what, "and this has far more")
-    text = json.dumps(normalize_json(value), ensure_ascii=False, separators=(",", ":"))
-    data = text.encode(errors="backslashreplace")  # This gives a lone surrogate its escape in JSON.
+    text = io.StringIO()
+    for piece in _ENCODER.iterencode(normalize_json(value)):
+        text.write(piece)
+        if text.tell() > 2 * JSON_BYTES_MAX:  # A value that repeats one text could fill the memory.
+            raise _too_large(what, "and this has far more")
+    data = text.getvalue().encode(errors="backslashreplace")  # A lone surrogate gets its escape in JSON.
     if len(data) > JSON_BYTES_MAX:
         raise _too_large(what, f"not {len(data):,}")
     return data.decode()

@@ -41,6 +41,7 @@ async def is_reported(member, text, caplog):
     assert text in caplog.text
 
 
+@pytest.mark.real_time  # Backups are dated by the time of day, which does not follow virtual time.
 async def test_members_report_that_each_has_a_directory_of_its_own(fleet, shelf, tmp_path, caplog):
     fleet.initial = "abc"
     await asyncio.gather(*(fleet.start(name, backups=Shelf(tmp_path / name)(every=3600)) for name in "abc"))
