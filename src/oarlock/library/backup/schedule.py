@@ -317,10 +317,8 @@ class BackupSchedule:
     def _history(self) -> int:
         """Return the ID that names this cluster's backups, which may be provisional; 0 if there is none."""
         runtime = self._runtime
-        configuration, provisional = (
-            runtime.raft.committed_configuration,
-            runtime.owner.initial_incarnations(),
-        )
+        configuration = runtime.raft.committed_configuration
+        provisional = runtime.owner.initial_incarnations()
         if configuration.history or runtime.node_id not in configuration.ids:
             return logged_id(runtime.raft)
         if last := self._catalog.newest_of(*provisional):

@@ -122,11 +122,8 @@ class LogShipper:
     def _follow_history(self) -> Listed | None:
         """Return the newest backup. The pieces begin anew once a history ID replaces a provisional one."""
         if (newest := self._newest()) is not None and newest.history != self._history:
-            self._history, self._reach, self._listed_at = (
-                newest.history,
-                ShippedExtent(newest.log_index),
-                None,
-            )
+            self._history, self._listed_at = newest.history, None
+            self._reach = ShippedExtent(newest.log_index)
         return newest
 
     @property
